@@ -398,7 +398,8 @@ impl<'a> AccessCheck<'a> {
         )
     }
 
-    /// Checks that the user has the permission in the account's ledger. A missing account passes, unless it is being created.
+    /// Checks that the user has the permission in the account's ledger. A missing account passes, unless it is being
+    /// created.
     fn account(self, permission: Permission, account: AccountId, found: AccountLookup) -> Result<(), AccessError> {
         require(self.grant.has(permission))?;
         match visible_to(&self.state.shards, Some(self.grant), account, found) {

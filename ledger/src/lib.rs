@@ -10,8 +10,8 @@
 //! **Invariants.**
 //!
 //! - The state and the outputs depend on the log alone, so votes and responses survive a failover. Where behaviour
-//!   differs between releases, the group's [format version](drachma_protocol::format) selects it, never the running build.
-//!   Otherwise replicas would diverge during a rolling upgrade.
+//!   differs between releases, the group's [format version](drachma_protocol::format) selects it, never the running
+//!   build. Otherwise replicas would diverge during a rolling upgrade.
 //! - Log time, the date and timestamps never go backwards, even if a new leader's clock is behind.
 //! - A transaction id takes effect at most once. A retry gets the stored outcome.
 //! - A transaction that has voted yes can always be applied, however the other in-doubt transactions end

@@ -49,7 +49,9 @@ pub enum CommandResult {
     /// The results of a batch of transactions, except for those that simply committed now without replies. Each that
     /// waits produces a `Late` output later.
     Transactions(Vec<TransactionItem>),
+    /// The results of a batch of new accounts.
     Created(Vec<CreateResult>),
+    /// The outcome of a cancelled id.
     Outcome(Outcome),
     /// A cancel found a transaction that is queued or in doubt. A later output has its outcome; this one is not a
     /// response.

@@ -25,6 +25,7 @@ use crate::output::CoordinatedTxn;
 use crate::query::changes::{change_of_key, change_of_outcome, change_of_posting, change_of_transition};
 use crate::shards::copy::ShardView;
 use crate::shards::evaluate::{evaluate_prepared, swapped};
+use crate::shards::key_changes::KeysVersion;
 use crate::state::LedgerState;
 
 /// A replica's state at one point of its log, without its rows, keys and accounts.
@@ -169,9 +170,7 @@ wire_struct!(LostRows { what, count, from, to });
 /// The keys of a shard in one state.
 pub(crate) struct KeyTable {
     pub(crate) shard: ShardId,
-    /// The greatest timestamp of their changes, and the number of those. Both move with the shard, so they order its
-    /// copies.
-    pub(crate) version: (Timestamp, u64),
+    pub(crate) version: KeysVersion,
     pub(crate) rows: Vec<(Key, Value)>,
     pub(crate) changes: Vec<Change>,
     /// For each queue of these: the greatest timestamp that it has dropped, and the keys that those changes may have
@@ -222,7 +221,7 @@ impl<'a> StateSalvager<'a> {
     }
 
     /// The keys of the shards and copies for which `is_wanted` holds, given their versions.
-    pub(crate) fn keys(self, is_wanted: impl Fn(ShardId, (Timestamp, u64)) -> bool) -> Vec<KeyTable> {
+    pub(crate) fn keys(self, is_wanted: impl Fn(ShardId, KeysVersion) -> bool) -> Vec<KeyTable> {
         let shards = self.shards().map(|(shard, _)| shard).filter(|shard| shard.id != ShardId::NONE);
         let wanted = shards.filter(|shard| is_wanted(shard.id, shard.version()));
         let mut tables = Vec::new();

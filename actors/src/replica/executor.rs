@@ -354,13 +354,13 @@ impl Executor {
 
         // Each role also gets the records that it must take over from the previous leader.
         let coordinated = self.ledger.view().coordinated();
-        let bundles = self.ledger.bundles().prepared(group, true);
+        let bundles = self.ledger.bundles().coordinated_by(group);
         let bundle_ends = self.ledger.bundles().ends();
         let coordinated = Serve { coordinated, bundles, bundle_ends, ..serve.clone() };
         effects.send_local(RoleKind::Coordinator, LocalMessage::Serve(coordinated));
 
         let in_doubt = self.ledger.view().in_doubt();
-        let bundles = self.ledger.bundles().prepared(group, false);
+        let bundles = self.ledger.bundles().coordinated_elsewhere(group);
         let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
 

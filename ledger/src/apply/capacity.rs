@@ -1,4 +1,5 @@
-//! Enforces the limits of a group's accounts, open holds and keys, and each user's [share](drachma_protocol::share) of them.
+//! Enforces the limits of a group's accounts, open holds and keys, and each user's [share](drachma_protocol::share) of
+//! them.
 //!
 //! A key counts for the user who wrote it last, a hold for the user who began it, and an account for the managers of
 //! its ledger. Holds are counted by their sides, so no move of shards or accounts changes the cluster's sum.

@@ -45,7 +45,7 @@ use crate::apply::needs::LockSetBuilder;
 use crate::apply::transfer::{OperationError, standalone_posting, stop_waiting};
 use crate::apply::{capacity, names};
 use crate::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, RecordState, ResolveRow};
-use crate::commit::{CapacityClaim, CoordinatorRecord, Participation};
+use crate::commit::{CapacityClaim, CoordinatorRecord, DecidedAttempt, Participation};
 use crate::history::footprint::Footprint;
 use crate::history::outcomes::PriorOutcome;
 use crate::output::{ApplyOutput, CommandResult, CoordinatedTxn, TxnOutput};
@@ -486,7 +486,8 @@ impl LedgerState {
         let record = self.commits.record(txn).expect("only a live record can be decided");
         let action = record.action.clone();
         let keeps_replies = action.transaction().is_some_and(|transaction| transaction.keeps_id(&record.by));
-        let (attempt, digest, requesters, cached) = self.commits.decide(txn, verdict, at, swapped.clone());
+        let DecidedAttempt { attempt, digest, requesters, cached } =
+            self.commits.decide(txn, verdict, at, swapped.clone());
 
         // Releasing before applying is safe: the woken operations run only after this step.
         let held = self.release_attempt(txn);

@@ -17,8 +17,8 @@ use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 use drachma_protocol::stream::closing::{KeptClosing, are_alike};
 
-/// What a [`Recount`] needs of the accounts and postings, in about 16 bytes for each posting. A closing's date and chart
-/// follow its postings in the stream, so a reader keeps this journal instead of reading the stream twice.
+/// What a [`Recount`] needs of the accounts and postings, in about 16 bytes for each posting. A closing's date and
+/// chart follow its postings in the stream, so a reader keeps this journal instead of reading the stream twice.
 #[derive(Default)]
 pub struct PostingJournal {
     /// A sequence of values. A posting begins with the indexes of its accounts, and an account with `None`.
@@ -190,8 +190,8 @@ mod tests {
     use super::*;
     use drachma_protocol::ids::{AccountId, TransferId, TxnId};
     use drachma_protocol::model::{
-        AccountControls, AccountSelector, AccountType, Chart, ChartLine, Key, NewAccount, PeriodFence, Posting,
-        PostingKind, Put, Sides, Update, Value,
+        AccountControls, AccountSelector, AccountType, Chart, ChartLine, NewAccount, PeriodFence, Posting, PostingKind,
+        Put, Sides, Update, Value,
     };
     use drachma_protocol::placement::layout::Layout;
     use drachma_protocol::time::{Moment, Timestamp};

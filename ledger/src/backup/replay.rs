@@ -39,8 +39,8 @@ pub enum ReplayError {
     },
 }
 
-/// Postings dated in a closed period. In version 0.3.0, a client could record a closing before all groups had its fence.
-/// They are not a [`ReplayError`], because they stay in the history of every cluster that was restored from it.
+/// Postings dated in a closed period. In version 0.3.0, a client could record a closing before all groups had its
+/// fence. They are not a [`ReplayError`], because they stay in the history of every cluster that was restored from it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LatePostings {
     /// The number of their transactions.
@@ -183,8 +183,8 @@ impl Replay {
                 _ = books.apply(rows);
             }
         }
-        for (_, has_posted) in &mut books.accounts {
-            *has_posted = false;
+        for booked in &mut books.accounts {
+            booked.has_posted = false;
         }
         books
     }

@@ -1,9 +1,9 @@
 //! The catalog: the replicated state of the placement group.
 //!
-//! It holds settings, marks of nodes, the [access list](drachma_protocol::placement::access), [configurations](drachma_protocol::placement::configuration) and
-//! [events](drachma_protocol::placement::event), each within a limit. It also schedules the events: those on different groups run together,
-//! the others in the order of submission, and a repair makes all other events wait. Every other group has an empty
-//! catalog.
+//! It holds settings, marks of nodes, the [access list](drachma_protocol::placement::access),
+//! [configurations](drachma_protocol::placement::configuration) and [events](drachma_protocol::placement::event), each
+//! within a limit. It also schedules the events: those on different groups run together, the others in the order of
+//! submission, and a repair makes all other events wait. Every other group has an empty catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

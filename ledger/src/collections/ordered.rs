@@ -55,12 +55,12 @@ impl SortedIndex {
         (first, last): (K, K),
         key: F,
     ) -> impl DoubleEndedIterator<Item = u32> + use<'_, K, F> {
-        let start = self.locate(|number| key(number) < first);
-        let end = self.locate(|number| key(number) <= last).max(start);
-        (start.0..self.chunks.len().min(end.0 + 1)).flat_map(move |chunk| {
+        let start @ (start_chunk, start_index) = self.locate(|number| key(number) < first);
+        let (end_chunk, end_index) = self.locate(|number| key(number) <= last).max(start);
+        (start_chunk..self.chunks.len().min(end_chunk + 1)).flat_map(move |chunk| {
             let numbers = &self.chunks[chunk];
-            let from = if chunk == start.0 { start.1 } else { 0 };
-            numbers[from..if chunk == end.0 { end.1 } else { numbers.len() }].iter().copied()
+            let from = if chunk == start_chunk { start_index } else { 0 };
+            numbers[from..if chunk == end_chunk { end_index } else { numbers.len() }].iter().copied()
         })
     }
 }

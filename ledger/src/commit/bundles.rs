@@ -51,6 +51,10 @@ pub(crate) struct OpenBundle {
 }
 
 impl OpenBundle {
+    fn to_prepared(&self) -> PreparedBundle {
+        PreparedBundle { bundle: self.bundle.clone(), vote: self.vote.clone() }
+    }
+
     /// Whether an end agrees with the votes here: every transfer that it commits is prepared, or had committed before.
     pub(crate) fn agrees_with(&self, end: &BundleEnd) -> bool {
         let is_refused = |index: u32| end.refused.binary_search_by_key(&index, |(refused, _)| *refused).is_ok();
@@ -251,10 +255,14 @@ impl Bundles {
         open.any(|open| open.transfers.iter().any(|transfer| transfer.place.is_some() && matches(transfer)))
     }
 
-    /// The open bundles whose home is `group` (if `own`), or another group (if not).
-    pub fn prepared(&self, group: GroupId, own: bool) -> Vec<PreparedBundle> {
-        let wanted = self.open.values().filter(|open| own == (open.bundle.id.home == group));
-        wanted.map(|open| PreparedBundle { bundle: open.bundle.clone(), vote: open.vote.clone() }).collect()
+    /// The open bundles whose home is `group`.
+    pub fn coordinated_by(&self, group: GroupId) -> Vec<PreparedBundle> {
+        self.all_open().filter(|open| open.bundle.id.home == group).map(OpenBundle::to_prepared).collect()
+    }
+
+    /// The open bundles whose home is another group than `group`.
+    pub fn coordinated_elsewhere(&self, group: GroupId) -> Vec<PreparedBundle> {
+        self.all_open().filter(|open| open.bundle.id.home != group).map(OpenBundle::to_prepared).collect()
     }
 
     /// The bundles of this group that have ended, and whose targets have not acknowledged it.

@@ -160,6 +160,15 @@ pub(crate) struct CoordinatorRecord {
     pub(crate) cached: Option<Arc<EncodedRecord>>,
 }
 
+/// What the coordinator needs to carry out its decision.
+pub(crate) struct DecidedAttempt {
+    pub(crate) attempt: Attempt,
+    pub(crate) digest: ContentDigest,
+    /// The clients to answer, which the record no longer has.
+    pub(crate) requesters: Vec<Requester>,
+    pub(crate) cached: Option<Arc<EncodedRecord>>,
+}
+
 impl Encode for CoordinatorRecord {
     fn encode(&self, out: &mut Vec<u8>) {
         (&self.record, &self.digest, &self.requesters).encode(out);
@@ -197,15 +206,16 @@ pub(crate) struct CommitRecords {
 /// Parts of each table. Only thousands of transactions are in progress at a time.
 const PARTS: usize = 16;
 
-fn adjust_count(counts: &mut BTreeMap<GroupId, usize>, group: GroupId, increment: bool) {
-    let entry = counts.entry(group).or_default();
-    if increment {
-        *entry += 1;
-    } else {
-        *entry = entry.checked_sub(1).expect("every attempt that ends was counted");
-        if *entry == 0 {
-            counts.remove(&group);
-        }
+fn increment(counts: &mut BTreeMap<GroupId, usize>, group: GroupId) {
+    *counts.entry(group).or_default() += 1;
+}
+
+/// Removes a count that reaches zero, so that an empty map means that nothing is counted.
+fn decrement(counts: &mut BTreeMap<GroupId, usize>, group: GroupId) {
+    let count = counts.entry(group).or_default();
+    *count = count.checked_sub(1).expect("every attempt that ends was counted");
+    if *count == 0 {
+        counts.remove(&group);
     }
 }
 
@@ -415,7 +425,7 @@ impl CommitRecords {
         for nested in nested_ids(held.scope(shards), held.txn, &held.action) {
             assert!(self.nested.insert(nested, ()).is_none(), "only one attempt is prepared under an id");
         }
-        adjust_count(&mut self.prepared, held.attempt.home, true);
+        increment(&mut self.prepared, held.attempt.home);
         self.claims.add(&held, shards);
         self.insert_held(held);
     }
@@ -432,7 +442,7 @@ impl CommitRecords {
             for nested in nested_ids(held.scope(shards), held.txn, &held.action) {
                 assert!(self.nested.remove(&nested).is_some(), "a prepared attempt holds the ids of its transfers");
             }
-            adjust_count(&mut self.prepared, held.attempt.home, false);
+            decrement(&mut self.prepared, held.attempt.home);
             self.claims.remove(&held, shards);
         }
         Some(held)
@@ -455,7 +465,7 @@ impl CommitRecords {
         verdict: Verdict,
         at: Moment,
         swapped: Vec<OperationReply>,
-    ) -> (Attempt, ContentDigest, Vec<Requester>, Option<Arc<EncodedRecord>>) {
+    ) -> DecidedAttempt {
         let coordination = Arc::make_mut(self.coordinated.get_mut(&txn).expect("only a live record can be decided"));
         assert!(coordination.record.verdict.is_none(), "only the first decision counts");
         coordination.record.verdict = Some(verdict);
@@ -463,7 +473,8 @@ impl CommitRecords {
         coordination.record.swapped = swapped;
         let requesters = std::mem::take(&mut coordination.requesters);
         self.attached -= requesters.len();
-        (coordination.record.attempt, coordination.digest, requesters, coordination.cached.take())
+        let cached = coordination.cached.take();
+        DecidedAttempt { attempt: coordination.record.attempt, digest: coordination.digest, requesters, cached }
     }
 
     /// Asserts the invariants that hold between two entries.
@@ -478,7 +489,7 @@ impl CommitRecords {
     /// Adds the record of a transaction that this group coordinates.
     pub(crate) fn insert_record(&mut self, coordination: CoordinatorRecord, group: GroupId) {
         for peer in coordination.record.participants.groups().filter(|peer| *peer != group) {
-            adjust_count(&mut self.unacknowledged, peer, true);
+            increment(&mut self.unacknowledged, peer);
         }
         if let Some(before) = self.coordinated.insert(coordination.record.txn, Arc::new(coordination)) {
             self.uncount_record(&before, group);
@@ -488,7 +499,7 @@ impl CommitRecords {
     fn uncount_record(&mut self, gone: &CoordinatorRecord, group: GroupId) {
         assert!(gone.record.verdict.is_some() && gone.requesters.is_empty(), "only decided records are replaced");
         for peer in gone.record.participants.groups().filter(|peer| *peer != group) {
-            adjust_count(&mut self.unacknowledged, peer, false);
+            decrement(&mut self.unacknowledged, peer);
         }
     }
 
@@ -622,7 +633,7 @@ impl CommitRecords {
                     return Err("an id prepared twice");
                 }
             }
-            adjust_count(&mut self.prepared, held.attempt.home, true);
+            increment(&mut self.prepared, held.attempt.home);
             self.claims.add(&held, shards);
         }
         self.insert_held(held);

@@ -122,7 +122,7 @@ impl History {
 
     /// Releases the pages of the operations that have run.
     pub(crate) fn unpin_pages(&mut self) {
-        release(self, (0, 0));
+        release(self, Savepoint { lookups: 0, pins: 0 });
     }
 
     /// Collects the pages that must be read before looking up an id.

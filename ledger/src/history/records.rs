@@ -152,9 +152,17 @@ pub(crate) struct EncodedRecord {
     /// Where the decision is in `bytes`.
     decision_range: Range<usize>,
     bytes: Bytes,
-    /// The record's first ledger, or 0, and its index keys.
-    index_keys: (u32, RecordIndexKeys),
+    indexed: IndexedFields,
     checksum: u128,
+}
+
+/// The fields of a record by which it is found.
+#[derive(Clone)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
+struct IndexedFields {
+    /// The record's first ledger, or 0.
+    ledger: u32,
+    keys: RecordIndexKeys,
 }
 
 impl EncodedRecord {
@@ -173,8 +181,8 @@ impl EncodedRecord {
         debug_assert_eq!(bytes, drachma_protocol::wire::codec::to_vec(record), "these are the fields of a record");
 
         let checksum = checksum::of_record(&bytes);
-        let index_keys = index_keys(record);
-        EncodedRecord { decision: record.decision, decision_range, bytes: bytes.into(), index_keys, checksum }
+        let indexed = IndexedFields::of(record);
+        EncodedRecord { decision: record.decision, decision_range, bytes: bytes.into(), indexed, checksum }
     }
 
     /// The record of the same transaction with this decision. `None` for another outcome, because that also changes
@@ -194,25 +202,27 @@ impl EncodedRecord {
         bytes.extend_from_slice(&self.bytes[end..]);
 
         let checksum = checksum::of_record(&bytes);
-        let index_keys = self.index_keys.clone();
-        Some(Cow::Owned(EncodedRecord { decision, decision_range, bytes: bytes.into(), index_keys, checksum }))
+        let indexed = self.indexed.clone();
+        Some(Cow::Owned(EncodedRecord { decision, decision_range, bytes: bytes.into(), indexed, checksum }))
     }
 
     /// Loads its beginning into the CPU cache.
     pub(crate) fn warm(&self) {
         let bytes = [0, 64, 128].map(|at: usize| self.bytes.get(at).copied());
-        std::hint::black_box((self.decision, bytes, self.index_keys.1.tags.first().copied()));
+        std::hint::black_box((self.decision, bytes, self.indexed.keys.tags.first().copied()));
     }
 
     /// Adds its rows. `outcome` is the last row of its log. Returns its [checksum].
     pub(super) fn store(&self, history: &mut History, txn: TxnId, outcome: &OutcomeRow) -> u128 {
-        push(history, txn, outcome, &self.bytes, Some(&self.index_keys));
+        push(history, txn, outcome, &self.bytes, Some(&self.indexed));
         self.checksum
     }
 }
 
-fn index_keys(record: &Record) -> (u32, RecordIndexKeys) {
-    (record.ledgers.first().copied().unwrap_or(0), RecordIndexKeys::of(record))
+impl IndexedFields {
+    fn of(record: &Record) -> IndexedFields {
+        IndexedFields { ledger: record.ledgers.first().copied().unwrap_or(0), keys: RecordIndexKeys::of(record) }
+    }
 }
 
 /// The encoded record of the outcome at a position, if it has one. `at` returns a fragment of a log with `len` rows.
@@ -319,21 +329,15 @@ pub(crate) fn read_encoded(history: &History, position: u64, outcome: &OutcomeRo
 /// Adds the encoded record of the outcome that has just arrived.
 pub(super) fn import(history: &mut History, txn: TxnId, outcome: &OutcomeRow, bytes: &Bytes) {
     let record = from_slice::<Record>(bytes).ok();
-    push(history, txn, outcome, bytes, record.as_ref().map(index_keys).as_ref());
+    push(history, txn, outcome, bytes, record.as_ref().map(IndexedFields::of).as_ref());
 }
 
 /// Adds the rows of an encoded record. `outcome` is the last row of its log.
-fn push(
-    history: &mut History,
-    txn: TxnId,
-    outcome: &OutcomeRow,
-    record: &Bytes,
-    index_keys: Option<&(u32, RecordIndexKeys)>,
-) {
+fn push(history: &mut History, txn: TxnId, outcome: &OutcomeRow, record: &Bytes, indexed: Option<&IndexedFields>) {
     assert_eq!(outcome.records, history.records.len(), "a record begins where its outcome says");
     let position = history.outcomes.len() - 1;
     let len = record.len();
-    let tags = index_keys.map_or(&[][..], |(_, index_keys)| &index_keys.tags[..]);
+    let tags = indexed.map_or(&[][..], |indexed| &indexed.keys.tags[..]);
     let is_spread = tags.len() > TAGS_PER_FRAGMENT;
     let rows = len.div_ceil(FRAGMENT_BYTES).max(tags.len().div_ceil(TAGS_PER_FRAGMENT));
     let mut shares = tags.rchunks(TAGS_PER_FRAGMENT);
@@ -343,13 +347,8 @@ fn push(
         let at = outcome.at;
         let is_first = number == 0;
         let is_last = number + 1 == rows;
-        let tagging = index_keys.map(|&(ledger, RecordIndexKeys { effective_at, .. })| FragmentTags {
-            at,
-            effective_at,
-            ledger,
-            tags,
-            is_first,
-            is_spread,
+        let tagging = indexed.map(|&IndexedFields { ledger, keys: RecordIndexKeys { effective_at, .. } }| {
+            FragmentTags { at, effective_at, ledger, tags, is_first, is_spread }
         });
         let row = Fragment {
             home: txn.first,

@@ -384,7 +384,7 @@ mod tests {
     fn run(numbers: &[u64]) -> DateBounds {
         let mut bounds = DateBounds::NONE;
         for number in numbers {
-            bounds.posted = widen(bounds.posted, (Date(*number), Date(*number)));
+            bounds.posted = bounds.posted.widen(DateRange { first: Date(*number), last: Date(*number) });
             bounds.timestamps.insert(Timestamp(*number));
         }
         DateBounds { effective: bounds.posted, ..bounds }

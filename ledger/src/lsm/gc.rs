@@ -49,8 +49,8 @@ impl PositionSet {
 /// The work of a step, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GcCost {
-    /// Read and written.
-    pub transferred: u64,
+    /// The bytes that the step has read and written.
+    pub io_bytes: u64,
     /// The bytes of files and chunks that were replaced. They take disk space until the next snapshot.
     pub replaced: u64,
 }
@@ -311,7 +311,7 @@ impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
             }
         };
         pass.running = None;
-        Some(GcCost { transferred: old + new.unwrap_or(0), replaced: new.map_or(0, |_| old) })
+        Some(GcCost { io_bytes: old + new.unwrap_or(0), replaced: new.map_or(0, |_| old) })
     }
 
     /// Returns false if a flush of the batch has begun meanwhile, so that it must be collected again.

@@ -144,6 +144,7 @@ impl FileRepair {
             return Some(CopyOutcome::Filled);
         }
 
+        // The copy is outside input: each page must decode, and agree with the rows that are known here.
         let is_valid = |(page, (own, gapless)): (&Bytes, (&Option<Bytes>, &Option<Bytes>))| {
             page.is_empty() || (is_page(page, self.is_row) && own.iter().chain(gapless).all(|known| agree(known, page)))
         };
@@ -194,7 +195,7 @@ impl FileRepair {
         }
         self.file.set_lost(lost_pages.clone());
         let job = self.is_better.then(|| Job::new(self))?;
-        Some((StorageTask(TaskKind::Repair(job.clone())), PendingFileRepair(job, lost_pages)))
+        Some((StorageTask(TaskKind::Repair(job.clone())), PendingFileRepair { job, lost_pages }))
     }
 
     fn write<D: RowDevice>(&self, device: &mut D) -> Result<PagedFile, D::Error> {
@@ -236,13 +237,17 @@ fn in_place(repair: &FileRepair) -> Option<PagedFile> {
     Some(PagedFile::open::<u64>(file.clone())?.0)
 }
 
-/// A new file that is being written, and its pages that no replica has.
+/// A new file that is being written.
 #[derive(Clone)]
-pub struct PendingFileRepair(Arc<Job<FileRepair>>, BTreeSet<usize>);
+pub struct PendingFileRepair {
+    job: Arc<Job<FileRepair>>,
+    /// The pages that no replica has.
+    lost_pages: BTreeSet<usize>,
+}
 
 impl PendingFileRepair {
     pub fn is_done(&self) -> bool {
-        self.0.is_done()
+        self.job.is_done()
     }
 }
 
@@ -260,16 +265,17 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             let pages: Vec<Option<Bytes>> = (0..rows / ROWS_PER_PAGE).map(copy).collect();
             let gapless = pages.iter().map(|page| page.clone().filter(|page| !has_gaps(page))).collect();
             let holes = pages.iter().filter(|page| page.is_none()).count();
+            // Even without a copy, a new file is worth writing if pages that had failed could be read this time.
             let is_better = holes == 0 || holes < file.holes(pages.len()).len();
             FileRepair { batch, first, file: file.clone(), pages, gapless, per_chunk, is_better, is_row }
         })
     }
 
     /// Uses the new file, unless the old one has been replaced meanwhile.
-    pub(crate) fn end_repair(&mut self, PendingFileRepair(job, lost): PendingFileRepair) {
+    pub(crate) fn end_repair(&mut self, PendingFileRepair { job, lost_pages }: PendingFileRepair) {
         let is_current = self.stored.flushed.get(job.work.batch).is_some_and(|old| Arc::ptr_eq(old, &job.work.file));
         if is_current && let Some(Ok(new)) = job.result() {
-            new.set_lost(lost);
+            new.set_lost(lost_pages);
             self.stored.flushed.replace(job.work.batch, new.clone());
         }
     }

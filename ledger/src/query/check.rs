@@ -14,7 +14,7 @@ use drachma_protocol::time::Timestamp;
 use super::changes::{ChangeScan, ScanBudget};
 use crate::Ledger;
 use crate::shards::accounts::Residence;
-use crate::shards::frozen::AccountsSnapshot;
+use crate::shards::frozen::{AccountsChunk, AccountsSnapshot};
 use crate::shards::pending::PendingSnapshot;
 use crate::shards::{Shards, key_changes};
 use crate::state::LedgerState;
@@ -74,7 +74,7 @@ impl ChecksumScan {
         }
 
         while rows > 0 {
-            let done = if let Some((_, first, accounts, controls)) = self.accounts.pop() {
+            let done = if let Some(AccountsChunk { first, rows: accounts, controls, .. }) = self.accounts.pop() {
                 let here = accounts.iter().zip(first..).filter(|(row, _)| row.residence != Residence::Departed);
                 for (row, position) in here {
                     sums.add_account(&row.account(controls.get(position)));

@@ -44,8 +44,8 @@ const SEARCH_STEPS: usize = 8 * STEPS_PER_ROW;
 const SELECTORS_PER_STEP: usize = 4;
 
 impl Ledger {
-    /// Answers a call after about as much work as reading `rows` rows. `names` must be those of the call's ledger, if it
-    /// needs any. The user's rights must be checked before.
+    /// Answers a call after about as much work as reading `rows` rows. `names` must be those of the call's ledger, if
+    /// it needs any. The user's rights must be checked before.
     ///
     /// # Errors
     /// See [`ReportCall`].

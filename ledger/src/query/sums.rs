@@ -18,7 +18,7 @@ use drachma_protocol::wire::codec::from_slice;
 
 use crate::Ledger;
 use crate::shards::accounts::{AccountLookup, Residence};
-use crate::shards::frozen::AccountsSnapshot;
+use crate::shards::frozen::{AccountsChunk, AccountsSnapshot};
 use crate::state::LedgerState;
 
 /// Accounts that take as long to add as one row of the history takes to read.
@@ -92,7 +92,9 @@ impl TrialBalanceScan {
 
         let mut left = rows * ACCOUNTS_PER_ROW;
         while left > 0 {
-            let Some((_, _, accounts, _)) = self.accounts.pop() else { return Ok(Some(self.result())) };
+            let Some(AccountsChunk { rows: accounts, .. }) = self.accounts.pop() else {
+                return Ok(Some(self.result()));
+            };
             left = left.saturating_sub(accounts.len());
             for row in accounts.iter().filter(|row| row.ledger == self.ledger) {
                 if row.residence != Residence::Departed && !row.id.is_definition() {

@@ -17,7 +17,7 @@ use crate::digest::DigestSum;
 use crate::shards::AccountRef;
 use crate::shards::accounts::{self, AccountRow};
 use crate::shards::controls;
-use crate::shards::frozen::AccountsSnapshot;
+use crate::shards::frozen::{AccountsChunk, AccountsSnapshot};
 use crate::shards::pending::HeldTotals;
 use crate::state::{LedgerState, LedgerView};
 
@@ -49,8 +49,9 @@ impl RunningTotals {
         for (ledger, HeldTotals { debits, credits, .. }) in
             view.state.shards.own().pending().flat_map(|pending| pending.held())
         {
-            let sums = held.entry(*ledger).or_default();
-            *sums = (sums.0.wrapping_add(*debits), sums.1.wrapping_add(*credits));
+            let (all_debits, all_credits) = held.entry(*ledger).or_default();
+            *all_debits = all_debits.wrapping_add(*debits);
+            *all_credits = all_credits.wrapping_add(*credits);
         }
         let bundled = view.state.commits.bundles.held_len();
         let ends = view.state.commits.bundles.ends_len();
@@ -120,7 +121,9 @@ impl TotalsScan {
     pub fn step(mut self, accounts: usize) -> Result<Totals, Box<TotalsScan>> {
         let mut looked_at = 0;
         while looked_at < accounts {
-            let Some((shard, first, rows, controls)) = self.accounts.pop() else { return Ok(self.running.end()) };
+            let Some(AccountsChunk { shard, first, rows, controls }) = self.accounts.pop() else {
+                return Ok(self.running.end());
+            };
             for (row, position) in rows.iter().zip(first as u32..) {
                 self.running.add(shard, position, row, controls.get(position as usize));
             }

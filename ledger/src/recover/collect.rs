@@ -33,6 +33,7 @@ use crate::backup::{Replay, ReplayError};
 use crate::lsm::RowDevice;
 use crate::lsm::dates::TimestampRange;
 use crate::salvage::{KeyTable, LostRows, SalvagedRow, StateSalvager, StateSummary};
+use crate::shards::key_changes::KeysVersion;
 
 /// The data collected from one replica or backup. Its rows, keys and accounts are stored separately, in numbered
 /// [`SalvageBlock`]s.
@@ -151,8 +152,7 @@ wire_struct!(RowBlock { number, span, is_tail });
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct KeyCopy {
     pub(super) shard: ShardId,
-    /// See [`KeyTable::version`].
-    pub(super) version: (Timestamp, u64),
+    pub(super) version: KeysVersion,
     pub(super) blocks: Vec<u64>,
     /// See [`KeyTable::gaps`].
     pub(super) gaps: Vec<(Timestamp, KeyParts)>,
@@ -549,7 +549,7 @@ impl BackupCollector {
         // A backup has the values of keys but none of their changes, so each table has one gap that covers all time.
         let empty = |shard| KeyTable {
             shard: ShardId(shard),
-            version: (last, u64::MAX),
+            version: KeysVersion { newest: last, changes: u64::MAX },
             rows: Vec::new(),
             changes: Vec::new(),
             gaps: vec![(last, KeyParts::default())],

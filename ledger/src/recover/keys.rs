@@ -169,7 +169,7 @@ impl<'a> KeyRecovery<'a> {
 
     /// Whether the base of a key is from before a timestamp.
     fn is_base_before(&self, key: &Key, at: Timestamp) -> bool {
-        self.base(key).is_none_or(|base| !base.is_current && base.copy.version.0 < at)
+        self.base(key).is_none_or(|base| !base.is_current && base.copy.version.newest < at)
     }
 
     pub(super) fn is_unknown(&self, key: &Key) -> bool {
@@ -359,7 +359,7 @@ impl<'a> KeyRecovery<'a> {
             } else if writes.left_out_in_base.max(self.hidden_until(&key)) <= writes.kept {
                 // Nothing that is left out has overwritten the last kept write, so the base is right.
                 continue;
-            } else if backup.is_some_and(|backup| backup.knows(&key) && backup.copy.version.0 >= dropped) {
+            } else if backup.is_some_and(|backup| backup.knows(&key) && backup.copy.version.newest >= dropped) {
                 // The backup covers all changes that the base has dropped.
                 saved.get(&key).cloned()
             } else {

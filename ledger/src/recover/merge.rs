@@ -585,7 +585,7 @@ impl<'a> Merge<'a> {
         &self,
         read: &mut impl FnMut(usize, u64) -> Result<SalvageBlock, E>,
     ) -> Result<(), E> {
-        let state = |account: &Account| {
+        let compared = |account: &Account| {
             let Account { debits_posted, credits_posted, debits_pending, credits_pending, controls, .. } = *account;
             ([debits_posted, credits_posted, debits_pending, credits_pending], controls)
         };
@@ -595,11 +595,12 @@ impl<'a> Merge<'a> {
                     return Err(MergeError::Invalid(source.salvage).into());
                 };
                 for live in accounts.iter().filter(|live| !self.progress.left_out_accounts.contains(&live.id)) {
+                    // The merge has completed transactions that were still in doubt there, so it may have posted more.
                     let agrees = |merged: &Account| {
                         if self.progress.completed_accounts.contains(&live.id) {
                             merged.debits_posted >= live.debits_posted && merged.credits_posted >= live.credits_posted
                         } else {
-                            state(merged) == state(live)
+                            compared(merged) == compared(live)
                         }
                     };
                     if !self.books.account(live.id).is_some_and(agrees) {
@@ -693,6 +694,7 @@ fn in_doubt(sources: &[SalvageSource<'_>]) -> BTreeMap<TxnId, OmittedTransaction
             }
         }
     }
+    // Several groups may have voted on a transaction. The earliest vote stands for it.
     votes.sort_by_key(|(at, ..)| at.timestamp);
     let mut in_doubt = BTreeMap::new();
     for (at, txn, name) in votes {

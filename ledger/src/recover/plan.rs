@@ -180,7 +180,10 @@ impl<'a> Candidate<'a> {
                 one.contents.chosen.lineage.all().iter().find(|own| own.slot >= since && !theirs.contains(own))?;
             Some((own.slot, one.watermark_before(own.slot)))
         };
-        [(self, other), (other, self)].into_iter().filter_map(first_of_its_own).min_by_key(|(slot, _)| *slot)?.1
+        // The logs diverge at the first election that only one of them has.
+        let elections = [(self, other), (other, self)].into_iter().filter_map(first_of_its_own);
+        let (_, watermark) = elections.min_by_key(|(slot, _)| *slot)?;
+        watermark
     }
 
     /// The last watermark at which the log can have diverged, if only the moment of a lost row is known.
@@ -230,7 +233,7 @@ fn choose<'a>(
     let marks = chosen_marks(group, salvages, &candidates);
     let lost_rows = rollbacks.iter().filter(|found| found.group == group).map(|found| found.lacks);
     let has_all =
-        |candidate: Candidate<'_>| lost_rows.clone().count() == 0 && marks.iter().all(|mark| candidate.has(*mark));
+        |candidate: Candidate<'_>| lost_rows.clone().next().is_none() && marks.iter().all(|mark| candidate.has(*mark));
     let has_forked = |candidate: Candidate<'_>| marks.iter().any(|mark| candidate.contradicts(*mark));
     // Without a majority, a higher ballot does not show that a log has what another replica knows to be chosen.
     candidates.sort_by_key(|candidate| {
@@ -242,6 +245,7 @@ fn choose<'a>(
     let electable = candidates.iter().filter(|other| other.could_lead(&logs) && has_all(**other));
     let elected = electable.max_by_key(|other| (other.contents.lost.is_empty(), other.log.accepted, other.log.length));
     let nodes = logs.iter().map(|log| log.node).collect::<BTreeSet<_>>().into_iter().collect();
+    // If no survivor could be elected, the last candidate in the order above has lost the least.
     let Some(&best) = elected.or(candidates.last()) else {
         return (GroupPlan { group, nodes, ..GroupPlan::default() }, Vec::new());
     };
@@ -306,6 +310,7 @@ fn uncovered(
                 .filter(|holding| holding.arrival.is_none_or(|id| source.is_healthy && committed.contains(&id)))
         })
         .collect();
+    // A shard is only complete if every account that has left it is found at its new host.
     let moved_in: BTreeSet<_> = holdings.iter().flat_map(|holding| &holding.moved_in).collect();
     let complete = holdings.iter().filter(|holding| holding.moved_out.iter().all(|account| moved_in.contains(account)));
     let covered: BTreeSet<_> = complete.map(|holding| holding.shard).collect();
@@ -359,6 +364,7 @@ pub(super) fn plan<'a>(
         .iter()
         .filter(|source| source.rolled_back || (!source.is_healthy && source.salvaged_shards().count() > 0));
     let watermarks = stale.clone().map(|source| source.watermark).chain((!missing.is_empty()).then(Moment::default));
+    // A healthy group may still wait for another group, of which no source is left to answer.
     let healthy = sources.iter().filter(|source| source.is_healthy);
     let covered: BTreeSet<GroupId> = healthy.clone().chain(stale).filter_map(|source| source.group).collect();
     let needed = healthy.flat_map(|source| needed_groups(source.certain()));

@@ -21,12 +21,11 @@ use drachma_protocol::model::{Account, Key, Sides, Value};
 use drachma_protocol::placement::account_locations::{AccountLocator, MOVED_PER_SHARD_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Encode, wire_enum, wire_struct};
 
 use super::accounts::{self, AccountRow, AccountRowStatus, Residence};
 use super::controls::ControlsTable;
-use super::key_changes::{KeyChangeRow, KeyChanges};
+use super::key_changes::{KeyChangeRow, KeyChanges, KeysVersion};
 use super::keys::{self, KeySums};
 use super::moved_accounts;
 use super::moves::MovePayload;
@@ -237,7 +236,7 @@ pub(crate) struct ShardDiff {
     manifest: MoveManifest,
     old: ShardImage,
     new: ShardImage,
-    // How far this round has come in each table. The keys have one cursor for each image: old, then new.
+    // How far this round has come in each table.
     accounts: usize,
     pending: usize,
     old_keys: KeyCursor,
@@ -414,8 +413,7 @@ impl<'a> ShardView<'a> {
         &self.shard.key_changes
     }
 
-    /// The greatest timestamp of the changes of its keys, and their number.
-    pub(crate) fn version(&self) -> (Timestamp, u64) {
+    pub(crate) fn version(&self) -> KeysVersion {
         self.shard.key_changes.version()
     }
 }

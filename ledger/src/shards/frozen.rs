@@ -130,6 +130,16 @@ impl FrozenShard {
 #[derive(Clone)]
 pub(crate) struct AccountsSnapshot(Vec<FrozenShard>);
 
+/// Consecutive accounts of one shard.
+pub(crate) struct AccountsChunk {
+    pub(crate) shard: ShardId,
+    /// The position of the first account in its shard.
+    pub(crate) first: usize,
+    pub(crate) rows: Arc<Vec<AccountRow>>,
+    /// Those of the whole shard, by position.
+    pub(crate) controls: ControlsTable,
+}
+
 impl AccountsSnapshot {
     pub(super) fn new(shards: &mut [Option<Shard>]) -> AccountsSnapshot {
         let parts =
@@ -137,9 +147,8 @@ impl AccountsSnapshot {
         AccountsSnapshot(parts.collect())
     }
 
-    /// Removes and returns the last chunk of accounts: their shard, the position of the first, the rows, and the
-    /// shard's controls.
-    pub(crate) fn pop(&mut self) -> Option<(ShardId, usize, Arc<Vec<AccountRow>>, ControlsTable)> {
+    /// Removes and returns the last chunk of accounts.
+    pub(crate) fn pop(&mut self) -> Option<AccountsChunk> {
         while self.0.pop_if(|part| part.len == 0).is_some() {}
         let part = self.0.last_mut()?;
         part.len -= 1;
@@ -147,7 +156,7 @@ impl AccountsSnapshot {
         if Arc::strong_count(&part.chunks) == 1 {
             lock(&part.chunks).truncate(part.len);
         }
-        Some((part.shard, part.len * CHUNK, rows, part.controls.clone()))
+        Some(AccountsChunk { shard: part.shard, first: part.len * CHUNK, rows, controls: part.controls.clone() })
     }
 }
 
@@ -242,8 +251,8 @@ mod tests {
 
     fn drain(mut copy: AccountsSnapshot) -> Vec<Content> {
         let chunks: Vec<_> = std::iter::from_fn(|| copy.pop()).collect();
-        assert!(chunks.iter().map(|(_, first, ..)| *first).eq([2 * CHUNK, CHUNK, 0]));
-        chunks.iter().rev().flat_map(|(_, _, rows, _)| rows.iter().map(content)).collect()
+        assert!(chunks.iter().map(|chunk| chunk.first).eq([2 * CHUNK, CHUNK, 0]));
+        chunks.iter().rev().flat_map(|chunk| chunk.rows.iter().map(content)).collect()
     }
 
     #[test]

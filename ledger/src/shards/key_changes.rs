@@ -105,8 +105,7 @@ impl KeyChangeRow {
 /// before it.
 #[derive(Clone, Default)]
 pub(crate) struct ChangeQueue {
-    /// Each with its hash, and the greatest timestamp up to it.
-    rows: Fifo<(KeyChange, u128, Timestamp)>,
+    rows: Fifo<QueuedChange>,
     newest: Timestamp,
     dropped: Timestamp,
     lost: KeyParts,
@@ -116,6 +115,14 @@ pub(crate) struct ChangeQueue {
     user_sum: u128,
 }
 
+#[derive(Clone)]
+struct QueuedChange {
+    change: KeyChange,
+    hash: u128,
+    /// The greatest timestamp up to this change. It never decreases, so a binary search can use it.
+    newest: Timestamp,
+}
+
 impl ChangeQueue {
     pub(crate) fn numbers(&self) -> Range<u64> {
         self.rows.numbers()
@@ -123,7 +130,7 @@ impl ChangeQueue {
 
     /// The change with this number, unless it is dropped.
     pub(crate) fn get(&self, number: u64) -> Option<&KeyChange> {
-        self.rows.get(number).map(|(change, ..)| change)
+        self.rows.get(number).map(|row| &row.change)
     }
 
     /// The number of the first change at or above `timestamp`, found by binary search on the running maximum.
@@ -131,7 +138,7 @@ impl ChangeQueue {
         let Range { mut start, mut end } = self.numbers();
         while start < end && self.newest >= timestamp {
             let middle = start.midpoint(end);
-            if self.rows.get(middle).is_some_and(|(.., newest)| *newest < timestamp) {
+            if self.rows.get(middle).is_some_and(|row| row.newest < timestamp) {
                 start = middle + 1
             } else {
                 end = middle
@@ -151,7 +158,7 @@ impl ChangeQueue {
     }
 
     fn oldest(&self) -> Option<(Timestamp, Date)> {
-        self.rows.front().map(|(change, ..)| (change.stamp.timestamp, change.stamp.date))
+        self.rows.front().map(|row| (row.change.stamp.timestamp, row.change.stamp.date))
     }
 
     fn push(&mut self, change: KeyChange) {
@@ -162,12 +169,12 @@ impl ChangeQueue {
         self.user_sum = self.user_sum.wrapping_add(with_user);
         self.bytes += bytes;
         self.newest = self.newest.max(change.stamp.timestamp);
-        self.rows.push((change, hash, self.newest), bytes as usize);
+        self.rows.push(QueuedChange { change, hash, newest: self.newest }, bytes as usize);
     }
 
     /// Drops the oldest change. `user` is the owner of the queue.
     fn drop_oldest(&mut self, user: UserNumber) {
-        let (change, hash, _) = self.rows.front().expect("only a change that is there is dropped");
+        let QueuedChange { change, hash, .. } = self.rows.front().expect("only a change that is there is dropped");
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
         self.hash_sum = self.hash_sum.wrapping_sub(*hash);
         self.user_sum = self.user_sum.wrapping_sub(with_user);
@@ -232,6 +239,15 @@ impl ChangeQueue {
     }
 }
 
+/// Orders the copies of a shard's keys. It counts dropped changes too, and moves with the shard.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+pub(crate) struct KeysVersion {
+    /// The greatest timestamp of a change.
+    pub(crate) newest: Timestamp,
+    pub(crate) changes: u64,
+}
+wire_struct!(KeysVersion { newest, changes });
+
 /// The queues of a shard, by user.
 #[derive(Clone, Default)]
 pub(crate) struct KeyChanges(BTreeMap<UserNumber, ChangeQueue>);
@@ -242,10 +258,10 @@ impl KeyChanges {
         self.0.iter().map(|(user, queue)| (*user, queue))
     }
 
-    /// The greatest timestamp of all changes, kept or dropped, and their number.
-    pub(super) fn version(&self) -> (Timestamp, u64) {
+    pub(super) fn version(&self) -> KeysVersion {
         let newest = self.0.values().map(|queue| queue.newest.max(queue.dropped)).max();
-        (newest.unwrap_or_default(), self.0.values().fold(0, |sum, queue| queue.numbers().end.saturating_add(sum)))
+        let changes = self.0.values().fold(0, |sum, queue| queue.numbers().end.saturating_add(sum));
+        KeysVersion { newest: newest.unwrap_or_default(), changes }
     }
 
     pub(crate) fn bytes(&self) -> u64 {

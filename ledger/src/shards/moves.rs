@@ -12,7 +12,7 @@ use super::copy::ShardCopy;
 use super::{Shard, Shards};
 use crate::lsm::StorageTask;
 
-/// The data that a move transfers.
+/// The data that a move takes along.
 #[derive(Clone, Copy)]
 pub(crate) enum MovePayload<'a> {
     /// A shard, including the accounts that have moved into it.

@@ -12,9 +12,9 @@
 //!
 //! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the hold ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
-//! transaction ([`Expire`](drachma_protocol::model::Expire)) that ends both rows. The amount stays reserved until that is decided,
-//! but captures and releases are refused from the first entry at or after the expiry date. One that is already prepared
-//! holds the lock, and is decided first.
+//! transaction ([`Expire`](drachma_protocol::model::Expire)) that ends both rows. The amount stays reserved until that
+//! is decided, but captures and releases are refused from the first entry at or after the expiry date. One that is
+//! already prepared holds the lock, and is decided first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;

@@ -427,7 +427,7 @@ pub struct LedgerSetup<'a> {
     /// For the hash tables; it may differ between replicas.
     pub seed: u64,
     pub genesis: &'a Genesis,
-    /// The number of parts of the large tables, which must be the one that the snapshot was written with.
+    /// The number of parts of the large tables, which determines the size of the history's files.
     pub parts: usize,
 }
 

@@ -8,9 +8,9 @@
 //! bytes]` in MessagePack. The concatenated bytes of a section's chunks are its rows; a row may extend over several
 //! chunks. The checksum (64-bit XXH3, seeded with the checksum of the previous chunk, 0 for the first) covers `[number,
 //! section]` and the bytes, so a damaged, missing, repeated or misplaced chunk is refused on arrival. The first row is
-//! the [`Head`], which begins with the group's [format version](drachma_protocol::format); up to there, all versions are alike.
-//! The last row has the digest of the state (as in [`Totals`](drachma_protocol::message::operator::Totals)), which the decoder
-//! compares with that of the loaded rows.
+//! the [`Head`], which begins with the group's [format version](drachma_protocol::format); up to there, all versions
+//! are alike. The last row has the digest of the state (as in [`Totals`](drachma_protocol::message::operator::Totals)),
+//! which the decoder compares with that of the loaded rows.
 //!
 //! **Linked files.** The [history](crate::lsm) is by far the largest part, and its rows never change, so a snapshot
 //! does not repeat rows that are in files. It contains the numbers of the files

@@ -170,6 +170,7 @@ pub struct Recoverer {
     floors: Floors,
     /// Whether the log has the second format.
     is_v2: bool,
+    /// Whether the summary is intact.
     has_summary: bool,
     /// The summary, until its position is reached.
     summary: Option<SegmentSummary>,
@@ -268,6 +269,7 @@ impl Recoverer {
         }
         self.take_summary(RecordPosition { segment: number, offset: 0 })?;
 
+        // The header has its version at offset 12, and its owner at 16.
         let header = match SegmentHeader::decode(bytes) {
             Err(HeaderError::Version(version)) => return Err(damage(number, 12, Corruption::Version(version))),
             Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
@@ -330,6 +332,7 @@ impl Recoverer {
             self.floors.on_break(None, None);
             self.proven = before;
         } else {
+            // A header is marked as following a truncation exactly if the previous segment does not announce it.
             let follows = header.maybe_truncated == (self.cursor.end != SegmentEnd::Continued)
                 && self.cursor.end != SegmentEnd::Unknown;
             let has_bases = !self.floors.is_complete() || usize::from(header.bases) == self.floors.len();

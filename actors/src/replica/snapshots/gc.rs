@@ -168,7 +168,7 @@ impl GarbageCollector {
                 }
                 Some(GcStep::Ended(cost)) => {
                     self.replaced += cost.replaced;
-                    let by_rate = self.task_started_at + Span(cost.transferred.saturating_mul(1_000_000) / RATE);
+                    let by_rate = self.task_started_at + Span(cost.io_bytes.saturating_mul(1_000_000) / RATE);
                     self.next_task_at = by_rate.max(now + now.since(self.task_started_at));
                 }
                 None => {

@@ -121,8 +121,8 @@ impl Coverage {
     }
 
     fn count(&mut self, ledger: &Ledger, outputs: &[ApplyOutput]) {
-        let own = ledger.bundles().prepared(G1, true);
-        let other = ledger.bundles().prepared(G1, false);
+        let own = ledger.bundles().coordinated_by(G1);
+        let other = ledger.bundles().coordinated_elsewhere(G1);
         self.bundles[0] += (own.len() + other.len()) as u64;
         self.bundles[1] += ledger.bundles().ends().len() as u64;
         let totals = ledger.view().totals();
@@ -248,7 +248,7 @@ impl RandomHistory {
     /// An end that fits the votes of this group, or one that has no bundle.
     fn end_of_bundle(&mut self) -> Command {
         let bundles = self.fixture.ledger.bundles();
-        let open = [bundles.prepared(G1, true), bundles.prepared(G1, false)].concat();
+        let open = [bundles.coordinated_by(G1), bundles.coordinated_elsewhere(G1)].concat();
         let Some(PreparedBundle { bundle, vote }) = open.get(self.rng.below(1 + open.len() as u64) as usize) else {
             return Command::BundleEnd(BundleEnd::default());
         };

@@ -312,8 +312,8 @@ fn an_event_counts_for_two_minutes() {
 
 #[test]
 fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
-    let alerts = include_str!("../../../../deploy/prometheus/alerts.yml");
-    let runbook = include_str!("../../../../docs/operations/runbook.md");
+    let alerts = include_str!("../../../../../deploy/prometheus/alerts.yml");
+    let runbook = include_str!("../../../../../docs/operations/runbook.md");
     for kind in kinds::ALL {
         let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
         let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));

@@ -275,7 +275,8 @@ impl Cut {
                 let chosen = ChosenEntry { group, slot: ledger.applied(), entry: &entry };
                 healthy.tails.extend(scratch.apply(&mut ledger, &chosen)?.0);
             }
-            for open in [true, false].into_iter().flat_map(|own| ledger.bundles().prepared(group, own)) {
+            let bundles = ledger.bundles();
+            for open in [bundles.coordinated_by(group), bundles.coordinated_elsewhere(group)].concat() {
                 let Some(other) = votes.insert(open.bundle.id, open.vote.at.timestamp) else { continue };
                 let transfers: Vec<Transfer> = from_slice(&open.bundle.body).map_err(|error| error.to_string())?;
                 healthy.voted.extend(

@@ -102,7 +102,7 @@ impl ModelLedger {
             sides: (0..setup.commands).map(side).collect(),
             holds_after_outcome: in_doubt.iter().any(|held| ledger.view().outcome(held.txn).is_some()),
             holds_twice: in_doubt.iter().any(|held| ledger.bundles().is_prepared(held.txn)),
-            is_bundling: !ledger.bundles().prepared(group, true).is_empty(),
+            is_bundling: !ledger.bundles().coordinated_by(group).is_empty(),
             at_rest: holds_nothing && totals.coordinated == 0 && coordinated.is_empty(),
             holds_nothing,
             decided_for_another: coordinated.iter().any(|r| r.verdict.is_some() && r.attempt.ballot < leader)
@@ -178,7 +178,11 @@ impl ModelLedger {
             map: self.ledger.view().map().clone(),
             coordinated: self.ledger.view().coordinated(),
             in_doubt: self.ledger.view().in_doubt(),
-            bundles: [true, false].map(|own| self.ledger.bundles().prepared(self.group, own)).concat(),
+            bundles: [
+                self.ledger.bundles().coordinated_by(self.group),
+                self.ledger.bundles().coordinated_elsewhere(self.group),
+            ]
+            .concat(),
             bundle_ends: self.ledger.bundles().ends(),
             departures: self.ledger.view().departures(),
             format_version: FORMAT,

@@ -793,7 +793,7 @@ fn votes_are_applied(_: &CommitModel, state: &State) -> bool {
 fn ends_are_known(model: &CommitModel, state: &State) -> bool {
     (0..state.groups.len()).all(|home| {
         let target = &state.groups[1 - home].applied;
-        let open = state.groups[home].applied.ledger.bundles().prepared(GROUPS[home], true);
+        let open = state.groups[home].applied.ledger.bundles().coordinated_by(GROUPS[home]);
         target.sides.iter().any(|side| side.outcome.is_some() || side.is_held)
             || open.into_iter().all(|prepared| {
                 let Bundle { id, count, body, .. } = prepared.bundle;
