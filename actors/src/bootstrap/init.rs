@@ -16,7 +16,6 @@ use super::restore;
 /// The state that a founder, a node of the initial cluster, reports.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FounderState {
-    /// It has no data.
     Empty(EmptyNode),
     /// It belongs to this cluster.
     Member(ClusterId),
@@ -33,7 +32,6 @@ pub enum InitStep {
     Create(ClusterSpec, Vec<InitOrder>),
     /// The cluster exists, and no founder that has answered needs an order. Record its id.
     Done(ClusterId),
-    /// Give up.
     Refuse(InitRefusal),
 }
 
@@ -45,14 +43,7 @@ pub enum InitRefusal {
     /// This founder still belongs to the cluster that is to be replaced.
     NotEmpty(NodeId, ClusterId),
     /// A founder belongs to another cluster than the record or another founder says.
-    OtherCluster {
-        /// The founder.
-        node: NodeId,
-        /// Its cluster.
-        found: ClusterId,
-        /// The other one.
-        expected: ClusterId,
-    },
+    OtherCluster { node: NodeId, found: ClusterId, expected: ClusterId },
     /// This founder has another configuration, with this shape.
     OtherShape(NodeId, String),
     /// These founders of a restored cluster have no finished restore.

@@ -10,7 +10,6 @@ use super::restore::RestoredDisk;
 /// The settings on which all founders, the nodes of the initial cluster, must agree.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ClusterSpec {
-    /// The id of the new cluster.
     pub cluster: ClusterId,
     /// Its shape; see [`EmptyNode::shape`].
     pub shape: String,
@@ -25,7 +24,6 @@ wire_struct!(ClusterSpec { cluster, shape, users, restored });
 /// earlier cannot duplicate its random number.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DiskBinding {
-    /// The node.
     pub node: NodeId,
     /// A random number, which is lost with the disk's contents.
     pub disk: u128,
@@ -51,7 +49,6 @@ impl DiskBinding {
 /// A node that has never run, as it describes itself to `init`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EmptyNode {
-    /// Its disk.
     pub binding: DiskBinding,
     /// The part of its configuration that never changes once the cluster exists.
     pub shape: String,
@@ -60,7 +57,6 @@ pub struct EmptyNode {
 }
 wire_struct!(EmptyNode { binding, shape, restored });
 
-/// An order of `init` to one founder.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct InitOrder {
     /// The founder as `init` has seen it. It ignores the order if it has changed since.
@@ -73,7 +69,6 @@ wire_struct!(InitOrder { seen, bind });
 /// What a founder must make durable before it answers anything else.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FounderAction {
-    /// Store this binding.
     Store(DiskBinding),
     /// Create the data directory of this cluster, with the groups of the configuration.
     Create(ClusterSpec),

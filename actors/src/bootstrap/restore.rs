@@ -16,7 +16,6 @@ use super::node::EmptyNode;
 /// A finished restore, on a disk from which no node has run yet.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct RestoredDisk {
-    /// The node for which it was built.
     pub node: NodeId,
     /// The [shape](EmptyNode::shape) for which it was built, which includes the backup and the cut.
     pub shape: String,

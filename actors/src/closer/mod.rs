@@ -135,7 +135,6 @@ impl Closer {
         self.jobs.iter().filter(|(_, job)| job.round.is_none()).map(|(ledger, job)| (job.resumes, *ledger)).min()
     }
 
-    /// When to call [`Closer::run`].
     pub(crate) fn deadline(&self) -> Option<Time> {
         let rounds = self.jobs.values().filter_map(|job| job.round.as_ref()?.deadline());
         rounds.chain(self.next_to_resume().map(|(resumes, _)| resumes)).min()

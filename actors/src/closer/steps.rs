@@ -17,7 +17,6 @@ use drachma_protocol::wire::codec::to_vec;
 /// How long a group may keep a call waiting.
 const DEADLINE: Span = Span::from_millis(2_000);
 
-/// The closer's next step.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ClosingStep {
     /// Make these calls. [`GroupId::NONE`] stands for the closer's own node.

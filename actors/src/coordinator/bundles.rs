@@ -25,10 +25,10 @@ use drachma_protocol::message::client::TransactionDone;
 use drachma_protocol::message::command::{
     BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command, Verdict,
 };
-use drachma_protocol::message::txn::{BundleRefusal, BundleRefusals, BundleVote, Probe, TxnMessage};
+use drachma_protocol::message::txn::{BundleRefusal, BundleVote, Probe, TxnMessage};
 use drachma_protocol::model::{Action, Outcome, Transfer, TransferResult};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Moment, Time};
+use drachma_protocol::time::Time;
 use drachma_protocol::wire::codec::{Encode, encode_array_len};
 
 use super::peers::Peers;
@@ -38,8 +38,19 @@ use crate::role::{Event, Timer};
 use crate::two_phase_commit::bundle_ends::PendingBundleEnds;
 use crate::two_phase_commit::role::Context;
 
-/// A client's transfer.
-type Item = (RequestItem, Transfer);
+/// A client's transfer that waits for a bundle.
+#[derive(Clone, Debug)]
+struct QueuedTransfer {
+    item: RequestItem,
+    transfer: Transfer,
+}
+
+impl QueuedTransfer {
+    /// Continues as a transaction of its own.
+    fn alone(self) -> (RequestItem, Action) {
+        (self.item, Action::from(self.transfer))
+    }
+}
 
 /// All bundles of a coordinator, and the transfers for the next ones.
 #[derive(Clone, Debug, Default)]
@@ -48,12 +59,12 @@ pub(super) struct CoordinatorBundles {
     progress: BTreeMap<BundleId, BundlePhase>,
     ends: PendingBundleEnds,
     // Transfers whose id was in progress, with the bundle that refused them.
-    busy: Vec<(BundleId, Item)>,
+    busy: Vec<(BundleId, QueuedTransfer)>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct BundleQueue {
-    items: VecDeque<Item>,
+    items: VecDeque<QueuedTransfer>,
     // When the wait for a silent target ends. Meanwhile it counts as a peer with work, and so is probed.
     waits_until: Option<Time>,
     // The earliest deadline of a waiting client.
@@ -95,8 +106,8 @@ struct BundleVoting {
     bundle: Bundle,
     // Empty if another leader began the bundle. Clients that no longer wait have no item.
     items: Vec<(Option<RequestItem>, Transfer)>,
-    own: Option<(Moment, BundleRefusals)>,
-    other: Option<(Moment, BundleRefusals)>,
+    own: Option<BundleVote>,
+    other: Option<BundleVote>,
     // The earliest deadline of a waiting client.
     until: Option<Time>,
 }
@@ -108,9 +119,8 @@ fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
 }
 
 impl CoordinatorBundles {
-    /// Adds a transfer to another group.
     pub(super) fn gather(&mut self, target: GroupId, item: RequestItem, transfer: Transfer) {
-        self.gathered.entry(target).or_default().items.push_back((item, transfer));
+        self.gathered.entry(target).or_default().items.push_back(QueuedTransfer { item, transfer });
     }
 
     /// Continues the bundles of the previous leader. Those without an end get the same one, from the same votes.
@@ -118,7 +128,7 @@ impl CoordinatorBundles {
         for prepared in std::mem::take(&mut serve.bundles) {
             planted!(Bug::BundlesForgotten => continue, else {});
             let id = prepared.bundle.id;
-            let own = Some((prepared.vote.at, prepared.vote.refused));
+            let own = Some(prepared.vote);
             peers.add([id.target], cx.now);
             let voting = BundleVoting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
             self.progress.insert(id, BundlePhase::Voting(Box::new(voting)));
@@ -134,14 +144,15 @@ impl CoordinatorBundles {
     pub(super) fn begin(
         &mut self,
         ballot: Ballot,
-        (requests, peers): (&mut Requests, &mut Peers),
+        requests: &mut Requests,
+        peers: &mut Peers,
         proposals: &mut Vec<Command>,
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
         let mut alone = Vec::new();
         for (target, gathered) in &mut self.gathered {
             let late = late_result(*target, cx);
-            while let Some((item, _)) = gathered.items.front()
+            while let Some(QueuedTransfer { item, .. }) = gathered.items.front()
                 && requests.deadline(*item) <= cx.now
             {
                 requests.finish(*item, &late, cx.effects);
@@ -150,7 +161,7 @@ impl CoordinatorBundles {
 
             let is_silent = !gathered.items.is_empty() && !cx.shared.leaders.responds(*target, cx.now);
             if !gathered.await_target(*target, is_silent, peers, cx) && is_silent {
-                alone.extend(gathered.items.drain(..).map(|(item, transfer)| (item, Action::from(transfer))));
+                alone.extend(gathered.items.drain(..).map(QueuedTransfer::alone));
             } else if !is_silent && !gathered.items.is_empty() {
                 let with_target = || self.progress.iter().filter(|(id, _)| id.target == *target);
                 let voting = with_target().filter(|(_, progress)| matches!(progress, BundlePhase::Voting(_))).count();
@@ -167,7 +178,7 @@ impl CoordinatorBundles {
                     cx.send(*target, None, TxnMessage::Bundle(bundle));
                 }
             }
-            gathered.until = gathered.items.front().map(|(item, _)| requests.deadline(*item));
+            gathered.until = gathered.items.front().map(|queued| requests.deadline(queued.item));
         }
         alone
     }
@@ -177,17 +188,17 @@ impl CoordinatorBundles {
         self.ends.propose(proposals, now);
     }
 
-    /// Handles the votes of this group.
     pub(super) fn on_own_vote(
         &mut self,
         vote: BundleVote,
         requests: &mut Requests,
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
-        if let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&vote.id) {
-            voting.own.get_or_insert((vote.at, vote.refused));
+        let id = vote.id;
+        if let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&id) {
+            voting.own.get_or_insert(vote);
         }
-        self.decide(vote.id, requests, cx)
+        self.decide(id, requests, cx)
     }
 
     /// Handles the votes of a target. If the bundle has ended, the target has not heard it.
@@ -199,10 +210,10 @@ impl CoordinatorBundles {
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
         let id = vote.id;
-        // `row` labels the trace event with the matching row of the inquiry table in `txn::recovery`.
+        // `row` labels the trace event with the matching row of the inquiry table in `recovery.rs`.
         let (row, end) = match self.progress.get_mut(&id) {
             Some(BundlePhase::Voting(voting)) => {
-                voting.other.get_or_insert((vote.at, vote.refused));
+                voting.other.get_or_insert(vote);
                 return self.decide(id, requests, cx);
             }
             Some(BundlePhase::Ending) => return Vec::new(),
@@ -229,9 +240,9 @@ impl CoordinatorBundles {
             return Vec::new();
         };
         let BundleVoting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
-        let at = own.0.latest(other.0);
-        let refusals = merge_refusals(own.1.clone(), other.1);
-        let verdicts = refusal_verdicts(&bundle, &refusals, &own.1);
+        let at = own.at.latest(other.at);
+        let refusals = merge_refusals(own.refused.clone(), other.refused);
+        let verdicts = refusal_verdicts(&bundle, &refusals, &own.refused);
 
         // Clients can be answered before the end is logged. Both votes are applied state, and any later leader derives
         // the same verdicts from them.
@@ -253,7 +264,7 @@ impl CoordinatorBundles {
                 Some(BundleRefusal::Moved) => TransferResult::Moved.into(),
                 Some(BundleRefusal::Denied) => TransferResult::Denied.into(),
                 Some(BundleRefusal::Busy) => {
-                    self.busy.push((id, (item, transfer)));
+                    self.busy.push((id, QueuedTransfer { item, transfer }));
                     continue;
                 }
                 Some(BundleRefusal::Later) => {
@@ -277,8 +288,9 @@ impl CoordinatorBundles {
     fn abort(&mut self, id: BundleId, now: Time) {
         if let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) {
             let count = voting.bundle.count;
+            let at = Some(drachma_protocol::time::Moment::default());
             let refused = (0..count).map(|index| (index, Verdict::Abort)).collect();
-            self.ends.push(BundleEnd { id, count, at: Some(Moment::default()), refused, body: Bytes::new() }, now);
+            self.ends.push(BundleEnd { id, count, at, refused, body: Bytes::new() }, now);
         }
     }
 
@@ -288,17 +300,19 @@ impl CoordinatorBundles {
         cx.send(id.target, None, TxnMessage::BundleEnd(BundleEnd { body: Bytes::new(), ..end.clone() }));
         self.progress.insert(id, BundlePhase::Ended(end));
 
+        // A busy transfer continues once its bundle and all earlier ones have ended, because any of them may hold its
+        // id.
         let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, BundlePhase::Ended(_)));
         let oldest = open.map(|(open, _)| if open.ballot == id.ballot { open.number } else { 0 }).min();
-        let over = |(newest, _): &mut (BundleId, Item)| oldest.is_none_or(|oldest| newest.number < oldest);
+        let over = |(newest, _): &mut (BundleId, QueuedTransfer)| oldest.is_none_or(|oldest| newest.number < oldest);
         let mut alone = Vec::new();
         // Most are retries of overloaded clients, for which another bundle finds the outcome at little cost. An id that
         // is still in progress then belongs to a transaction, and only a transaction can wait for that.
-        for (BundleId { target, .. }, (mut item, transfer)) in self.busy.extract_if(.., over) {
-            if std::mem::replace(&mut item.was_busy, true) {
-                alone.push((item, Action::from(transfer)));
+        for (refused_by, mut queued) in self.busy.extract_if(.., over) {
+            if std::mem::replace(&mut queued.item.was_busy, true) {
+                alone.push(queued.alone());
             } else {
-                self.gathered.entry(target).or_default().items.push_back((item, transfer));
+                self.gathered.entry(refused_by.target).or_default().items.push_back(queued);
             }
         }
         alone
@@ -336,7 +350,6 @@ impl CoordinatorBundles {
             .any(|(_, phase)| matches!(phase, BundlePhase::Voting(voting) if voting.other.is_none()))
     }
 
-    /// Resends what a target lacks.
     pub(super) fn resend(&self, target: GroupId, missing: &[BundleId], cx: &mut Context<'_>) {
         for id in missing.iter().filter(|id| id.target == target) {
             let message = match self.progress.get(id) {
@@ -369,7 +382,6 @@ impl CoordinatorBundles {
         }
     }
 
-    /// When there is something to do.
     pub(super) fn deadline(&self) -> Option<Time> {
         let gathered = || self.gathered.values();
         let asked = gathered().filter_map(|gathered| gathered.waits_until);
@@ -380,7 +392,6 @@ impl CoordinatorBundles {
         asked.chain(gathered().filter_map(|gathered| gathered.until)).chain(until).chain(self.ends.deadline()).min()
     }
 
-    /// A readable summary.
     pub(super) fn summary(&self) -> String {
         let gathered: usize = self.gathered.values().map(|gathered| gathered.items.len()).sum();
         format!("{} in progress, {gathered} transfers for the next ones", self.progress.len())
@@ -397,7 +408,7 @@ impl BundleVoting {
     fn new(
         ballot: Ballot,
         target: GroupId,
-        gathered: &mut VecDeque<Item>,
+        gathered: &mut VecDeque<QueuedTransfer>,
         requests: &Requests,
         cx: &mut Context<'_>,
     ) -> BundleVoting {
@@ -407,9 +418,10 @@ impl BundleVoting {
         let mut count = 0;
         let mut until = None::<Time>;
         let mut request = None;
-        for (item, _) in gathered.iter().take(BUNDLE_LIMIT) {
+        for QueuedTransfer { item, .. } in gathered.iter().take(BUNDLE_LIMIT) {
+            // A request's transfers are consecutive, and share its user and its deadline.
             if request.replace(item.request) != Some(item.request) {
-                let user_of = planted!(Bug::BundleHasOneUser => gathered[0].0, else *item);
+                let user_of = planted!(Bug::BundleHasOneUser => gathered[0].item, else *item);
                 if !by.set(count as u32, requests.grant(user_of)) {
                     break;
                 }
@@ -422,10 +434,10 @@ impl BundleVoting {
 
         let mut body = Vec::with_capacity(8 + count * 64);
         encode_array_len(&mut body, count);
-        for (_, transfer) in gathered.range(..count) {
-            transfer.encode(&mut body);
+        for queued in gathered.range(..count) {
+            queued.transfer.encode(&mut body);
         }
-        let items = gathered.drain(..count).map(|(item, transfer)| (Some(item), transfer)).collect();
+        let items = gathered.drain(..count).map(|queued| (Some(queued.item), queued.transfer)).collect();
         let bundle = Bundle { id, count: count as u32, body: Bytes::from(body), by };
         BundleVoting { bundle, items, own: None, other: None, until }
     }

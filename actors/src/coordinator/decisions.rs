@@ -19,7 +19,6 @@ use crate::role::{Effects, Timer};
 use crate::two_phase_commit::role::Context;
 use crate::two_phase_commit::{label, summarise};
 
-/// A transaction and one of its attempts.
 pub(super) type AttemptKey = (TxnId, Attempt);
 
 /// The other groups of a transaction.
@@ -40,7 +39,6 @@ pub(super) struct Decisions {
     forget_at: Option<Time>,
 }
 
-/// A decision with its data.
 #[derive(Clone, Debug)]
 pub(super) struct AppliedDecision {
     pub(super) verdict: Verdict,
@@ -73,7 +71,6 @@ impl Decisions {
         Decisions { open: dense_map(seed), ..Decisions::default() }
     }
 
-    /// Asserts the invariants that hold after each step.
     pub(super) fn check(&self) {
         assert_eq!(
             self.ended.is_empty() && self.ended_bundles.is_empty(),
@@ -82,7 +79,6 @@ impl Decisions {
         );
     }
 
-    /// A readable summary of the unacknowledged decisions.
     pub(super) fn summary(&self) -> String {
         let line = |(txn, decision): (&TxnId, &OpenDecision)| {
             let waits_for: Vec<String> = decision.unacknowledged.iter().map(GroupId::to_string).collect();
@@ -110,7 +106,8 @@ impl Decisions {
         peers: &mut Peers,
         cx: &mut Context<'_>,
     ) {
-        let decision = OpenDecision { attempt: key.1, decided, unacknowledged: others };
+        let (_, attempt) = key;
+        let decision = OpenDecision { attempt, decided, unacknowledged: others };
         for group in &decision.unacknowledged {
             cx.send(*group, None, decision.message(key));
         }
@@ -136,27 +133,29 @@ impl Decisions {
         now: Time,
     ) {
         peers.add(others.iter().copied(), now);
-        self.insert(key, OpenDecision { attempt: key.1, decided, unacknowledged: others }, now);
+        let (_, attempt) = key;
+        self.insert(key, OpenDecision { attempt, decided, unacknowledged: others }, now);
     }
 
     fn insert(&mut self, key: AttemptKey, decision: OpenDecision, now: Time) {
         if decision.unacknowledged.is_empty() {
             return self.end(key, now);
         }
-        let decisions = self.open.entry(key.0).or_default();
-        assert!(decisions.iter().all(|other| other.attempt != key.1), "an attempt is decided only once");
+        let (txn, attempt) = key;
+        let decisions = self.open.entry(txn).or_default();
+        assert!(decisions.iter().all(|other| other.attempt != attempt), "an attempt is decided only once");
         decisions.push(decision);
     }
 
-    /// Handles a participant's acknowledgement.
     pub(super) fn on_acknowledged(&mut self, key: AttemptKey, group: GroupId, peers: &mut Peers, now: Time) {
-        let Some((index, _, decisions)) = self.open.get_full_mut(&key.0) else { return };
-        let Some(decision) = decisions.iter_mut().find(|decision| decision.attempt == key.1) else { return };
+        let (txn, attempt) = key;
+        let Some((index, _, decisions)) = self.open.get_full_mut(&txn) else { return };
+        let Some(decision) = decisions.iter_mut().find(|decision| decision.attempt == attempt) else { return };
         let Some(position) = decision.unacknowledged.iter().position(|other| *other == group) else { return };
         decision.unacknowledged.swap_remove(position);
         peers.remove([group]);
         if decision.unacknowledged.is_empty() {
-            decisions.retain(|decision| decision.attempt != key.1);
+            decisions.retain(|decision| decision.attempt != attempt);
             if decisions.is_empty() {
                 self.open.swap_remove_index(index);
             }
@@ -189,7 +188,6 @@ impl Decisions {
         Some(decision.message(key))
     }
 
-    /// Handles the acknowledgement of a bundle's end.
     pub(super) fn forget_bundle(&mut self, id: BundleId, now: Time) {
         self.ended_bundles.push(id);
         self.forget_at.get_or_insert(now + FORGET_DELAY);
@@ -216,7 +214,6 @@ impl Decisions {
         self.forget_at
     }
 
-    /// The decision on an attempt.
     pub(super) fn verdict(&self, key: AttemptKey) -> Option<Verdict> {
         self.get(key).map(|decision| decision.decided.verdict)
     }
@@ -226,7 +223,6 @@ impl Decisions {
         self.get(key).is_some() || self.ended.contains(&key)
     }
 
-    /// The message that informs a participant of the decision.
     pub(super) fn message(&self, key: AttemptKey) -> Option<TxnMessage> {
         self.get(key).map(|decision| decision.message(key))
     }

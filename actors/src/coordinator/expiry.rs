@@ -1,8 +1,8 @@
 //! Expires holds whose accounts are in two groups.
 //!
-//! The ledger reports an expired hold repeatedly until it has ended, so a new leader needs no handover, and a report
-//! may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So they are
-//! queued here, and an attempt that meets another operation in progress is soon repeated.
+//! The ledger reports an expired hold repeatedly until it has ended, so a new leader needs nothing from the old one,
+//! and a report may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So
+//! they are queued here, and an attempt that meets another operation in progress is soon repeated.
 
 use drachma_protocol::model::{Action, Expire};
 use drachma_protocol::time::Span;

@@ -19,7 +19,6 @@ use crate::two_phase_commit::role::Context;
 /// How long a client should wait before it retries, if too much is in progress.
 const OVERLOADED_FOR: Span = Span::from_millis(50);
 
-/// The content of a request.
 enum CommandBody {
     Transactions(Vec<Transaction>),
     Transfers(Vec<Transfer>),

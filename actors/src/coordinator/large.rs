@@ -31,7 +31,7 @@ pub(super) struct LargeTransactions {
 
 #[derive(Clone, Debug)]
 struct Allocation {
-    holder: MemoryOwner,
+    owner: MemoryOwner,
     txn: TxnId,
     user: Option<UserName>,
     bytes: usize,
@@ -72,18 +72,18 @@ impl LargeTransactions {
     }
 
     /// Counts a transaction or a vote that has been admitted.
-    pub(super) fn add(&mut self, holder: MemoryOwner, txn: TxnId, by: &Grant, bytes: usize) {
+    pub(super) fn add(&mut self, owner: MemoryOwner, txn: TxnId, by: &Grant, bytes: usize) {
         if bytes >= LARGE {
             self.bytes += bytes;
             *self.bytes_of.entry(by.user().cloned()).or_default() += bytes;
-            self.entries.push_back(Allocation { holder, txn, user: by.user().cloned(), bytes });
+            self.entries.push_back(Allocation { owner, txn, user: by.user().cloned(), bytes });
         }
     }
 }
 
 /// Whether a user may add a transaction or a vote of this size.
 pub(super) fn has_memory(serving: &mut ServingCoordinator, by: &Grant, bytes: usize) -> bool {
-    let is_in_progress = |entry: &Allocation| match entry.holder {
+    let is_in_progress = |entry: &Allocation| match entry.owner {
         MemoryOwner::Request(request) => {
             serving.requests.is_open(request)
                 || serving.txns.contains_key(&entry.txn)

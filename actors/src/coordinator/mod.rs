@@ -5,9 +5,11 @@
 //! leader, once per turn; `Prepare`, `Resolve` and `Probe` to participants; responses to clients.
 //!
 //! All of its state can be rebuilt from the group's log. After a crash its successor gets the records in
-//! [`Serve`](crate::role::local::Serve); see the table in [`recovery`](crate::coordinator::recovery).
+//! [`Serve`](crate::role::local::Serve); see the tables in [`recovery`].
+//!
+//! A request enters through [`intake`], and waits in [`requests`] for its results. [`serving`] begins its attempts,
+//! [`votes`] counts their votes, and [`decisions`] announces the verdicts. Plain transfers usually go in [`bundles`].
 
-mod attempt;
 mod bundles;
 mod decisions;
 mod expiry;
@@ -21,6 +23,7 @@ mod queues;
 mod recovery;
 mod requests;
 mod serving;
+mod votes;
 
 use crate::two_phase_commit::role::GroupRole;
 use serving::ServingCoordinator;

@@ -74,12 +74,10 @@ impl Peers {
         groups.find(|group| self.0.get(group).is_some_and(|peer| peer.load >= limit))
     }
 
-    /// The groups that owe responses.
     pub(super) fn owing(&self) -> impl Iterator<Item = GroupId> {
         self.0.iter().filter(|(_, peer)| peer.load > 0).map(|(group, _)| *group)
     }
 
-    /// Records a message from a group's leader.
     pub(super) fn on_leader_message(&mut self, group: GroupId, node: NodeId, cx: &mut Context<'_>) {
         let is_new_leader = cx.shared.leaders.heard(group, node, cx.now);
         let Some(peer) = self.0.get_mut(&group) else { return };
@@ -97,7 +95,6 @@ impl Peers {
         }
     }
 
-    /// Probes all groups at once.
     pub(super) fn probe_all(&mut self, now: Time) {
         for peer in self.0.values_mut() {
             peer.at_latest = now;

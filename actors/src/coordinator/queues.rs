@@ -58,11 +58,8 @@ impl ServingCoordinator {
     /// to retry instead.
     pub(super) fn queue_request(&mut self, group: GroupId, waiter: RequestItem, action: Action, cx: &mut Context<'_>) {
         if cx.shared.leaders.responds(group, cx.now) {
-            return self.queues.push(
-                group,
-                self.requests.grant(waiter).user().cloned(),
-                QueuedItem::Request(waiter, action),
-            );
+            let user = self.requests.grant(waiter).user().cloned();
+            return self.queues.push(group, user, QueuedItem::Request(waiter, action));
         }
         let unavailable = cx.shared.leaders.unavailable(group);
         let result = if unavailable { TransferResult::Unavailable } else { TransferResult::Retry };

@@ -32,33 +32,41 @@
 
 use std::cmp::Ordering;
 
-use drachma_protocol::ids::Ballot;
-use drachma_protocol::message::command::Verdict;
+use drachma_ledger::output::CoordinatedTxn;
+use drachma_protocol::ids::{Attempt, Ballot, TxnId};
+use drachma_protocol::message::address::Address;
+use drachma_protocol::message::command::{Resolve, Verdict};
+use drachma_protocol::message::txn::{Inquire, TxnMessage};
+use drachma_protocol::model::{Action, EncodedAction};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{LogTime, Moment, Span};
+
+use super::decisions::{AppliedDecision, Groups};
+use super::serving::{ServingCoordinator, Txn, Waiters};
+use super::votes::AttemptState;
+use crate::role::Event;
+use crate::two_phase_commit::label;
+use crate::two_phase_commit::role::Context;
 
 /// All rows with a response or an action, as the traces `inquiry` and `recovery` name them. Row T1 has none.
 pub const ROWS: &[&str] = &["I1", "I2", "I3", "I4", "I5", "I6", "T2", "T3", "T4", "T5"];
 
 /// What a serving coordinator knows about an attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum AttemptStatus {
+enum AttemptStatus {
     /// Nothing, nor about any other attempt of the same transaction.
     Unknown,
     /// Its `Begin` is proposed or applied, and it is not decided.
     InProgress,
-    /// The decision is applied.
     Decided(Verdict),
     /// Nothing, but another attempt of the same transaction is in progress or decided.
     Replaced,
 }
 
-/// The response to an inquiry.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum InquiryAnswer {
+enum InquiryAnswer {
     /// None: the participant will inquire again.
     Silence,
-    /// The decision.
     Resolve(Verdict),
 }
 
@@ -66,7 +74,7 @@ pub(crate) enum InquiryAnswer {
 ///
 /// # Panics
 /// If anything is known about an attempt that a newer leader began.
-pub(crate) fn answer(serving: Ballot, asked: Ballot, known: AttemptStatus) -> (&'static str, InquiryAnswer) {
+fn answer(serving: Ballot, asked: Ballot, known: AttemptStatus) -> (&'static str, InquiryAnswer) {
     match (asked.cmp(&serving), known) {
         (Ordering::Greater, known) => {
             // The newer leader may be committing this attempt, so ignorance does not justify an abort.
@@ -90,7 +98,7 @@ pub(crate) fn answer(serving: Ballot, asked: Ballot, known: AttemptStatus) -> (&
 
 /// How a new leader continues a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum RecoveryAction {
+enum RecoveryAction {
     /// Request the votes again. This much time remains for preparing.
     RequestVotes(Span),
     /// Decide abort, because its deadline has passed.
@@ -103,16 +111,106 @@ pub(crate) enum RecoveryAction {
 
 /// How to continue a record, with its row in the second table. `remaining` is the time until the record's deadline,
 /// `others` the number of other participants.
-pub(crate) fn recovery_action(
-    verdict: Option<Verdict>,
-    remaining: Span,
-    others: usize,
-) -> (&'static str, RecoveryAction) {
+fn recovery_action(verdict: Option<Verdict>, remaining: Span, others: usize) -> (&'static str, RecoveryAction) {
     match (verdict, remaining, others) {
         (None, Span(0), _) => ("T3", RecoveryAction::Abort),
         (None, remaining, _) => ("T2", RecoveryAction::RequestVotes(remaining)),
         (Some(_), _, 0) => ("T5", RecoveryAction::Forget),
         (Some(verdict), _, _) => ("T4", RecoveryAction::Announce(verdict)),
+    }
+}
+
+impl ServingCoordinator {
+    /// Takes over a record of the previous leader.
+    pub(super) fn recover(&mut self, record: CoordinatedTxn, log_time: LogTime, cx: &mut Context<'_>) {
+        let CoordinatedTxn { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
+        let at = record.at;
+        let swapped = record.swapped;
+        let by = record.by;
+        let key = (txn, attempt);
+        assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
+        let others: Groups = participants.others().collect();
+        let remaining = Span(deadline.0.saturating_sub(log_time.0));
+        let (row, next) = recovery_action(verdict, remaining, others.len());
+        cx.effects.trace(Event::Recovery, || format!("{row} {}", label(txn, attempt)));
+        self.counter = self.counter.max(age.counter);
+        planted!(
+            Bug::DecisionsForgotten => if verdict.is_some() { return },
+            Bug::UndecidedForgotten => if verdict.is_none() { return },
+            else {}
+        );
+
+        let (mut current, is_overdue) = match next {
+            RecoveryAction::Announce(verdict) => {
+                let decided = AppliedDecision { verdict, at, action, by, swapped };
+                return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
+            }
+            RecoveryAction::Forget => {
+                let decided = AppliedDecision { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
+                return self.decisions.recover(key, decided, Groups::new(), &mut self.peers, cx.now);
+            }
+            RecoveryAction::RequestVotes(rest) => {
+                (AttemptState::new(attempt, participants.groups().len(), cx.now + rest), false)
+            }
+            RecoveryAction::Abort => (AttemptState::new(attempt, participants.groups().len(), cx.now), true),
+        };
+        current.begun = true;
+        current.given_up = is_overdue;
+        current.answers = values;
+        if let Some(vote) = vote {
+            // This group's own vote is the first, and the only one in the record.
+            current.vote(0, cx.shared.compatible_vote(vote));
+        }
+
+        self.peers.add(others, cx.now);
+        if let Action::Expire(expire) = &action {
+            self.queues.expiring.insert(expire.named().txn);
+        }
+        let prepare_deadline = current.deadline;
+        let encoded = EncodedAction::from(action.clone());
+        let recovered = Txn {
+            action,
+            encoded,
+            by,
+            age,
+            participants,
+            waiters: Waiters::new(),
+            tries: 0,
+            due: None,
+            current: Some(current),
+        };
+        assert!(
+            self.txns.insert(txn, Box::new(recovered)).is_none(),
+            "a transaction has at most one undecided attempt"
+        );
+        self.propose_decision(txn);
+        self.set_timer(txn, Some(prepare_deadline));
+    }
+
+    pub(super) fn on_inquire(&mut self, from: Address, inquire: &Inquire, cx: &mut Context<'_>) {
+        let Inquire { txn, attempt, group } = *inquire;
+        let known = self.known(txn, attempt);
+        let (row, answer) = answer(self.ballot, attempt.ballot, known);
+        cx.effects.trace(Event::Inquiry, || format!("{row} {}", label(txn, attempt)));
+        if let InquiryAnswer::Resolve(verdict) = answer {
+            let presumed =
+                || TxnMessage::Resolve(Resolve { txn, attempt, verdict, at: Moment::default(), values: Vec::new() });
+            let resolve = self.decisions.message((txn, attempt)).unwrap_or_else(presumed);
+            cx.send(group, Some(from.node), resolve);
+        }
+    }
+
+    fn known(&self, txn: TxnId, attempt: Attempt) -> AttemptStatus {
+        let current = self.txns.get(&txn).and_then(|txn| txn.current.as_ref());
+        if current.is_some_and(|current| current.attempt == attempt) {
+            AttemptStatus::InProgress
+        } else if let Some(verdict) = self.decisions.verdict((txn, attempt)) {
+            AttemptStatus::Decided(verdict)
+        } else if self.txns.contains_key(&txn) || self.decisions.has(txn) {
+            AttemptStatus::Replaced
+        } else {
+            AttemptStatus::Unknown
+        }
     }
 }
 

@@ -54,7 +54,6 @@ struct OpenRequest {
 /// How a request is answered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum ResponseMode {
-    /// A single transaction.
     Single,
     /// A batch, in one response.
     Whole,
@@ -98,25 +97,13 @@ impl Requests {
         review: Time,
         command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
-        let (form, count) = match command.kind {
+        let (response_mode, count) = match command.kind {
             CommandKind::TransactionAcross => (ResponseMode::Single, 1),
             CommandKind::TransactionsAcrossAtOnce => (ResponseMode::Transactions, command.count),
             CommandKind::TransfersAcrossAtOnce => (ResponseMode::AtOnce, command.count),
             _ => (ResponseMode::Whole, command.count),
         };
-        let request = self.insert(origin, by, deadline, review, count as usize, form);
-        (0..count).map(move |index| RequestItem { request, index, was_busy: false })
-    }
-
-    fn insert(
-        &mut self,
-        origin: Origin,
-        by: Grant,
-        deadline: Time,
-        review: Time,
-        count: usize,
-        form: ResponseMode,
-    ) -> u64 {
+        let count = count as usize;
         assert!(count > 0, "a request has transfers");
         self.last += 1;
         self.waiting += count;
@@ -126,7 +113,7 @@ impl Requests {
         let items = Vec::new();
         let deferred = BTreeSet::new();
         let mut has_result = Vec::new();
-        if form == ResponseMode::Transactions {
+        if response_mode == ResponseMode::Transactions {
             has_result = vec![false; count];
             self.reviews.insert((review, self.last));
         }
@@ -136,14 +123,15 @@ impl Requests {
             deadline,
             count,
             remaining: count,
-            response_mode: form,
+            response_mode,
             items,
             deferred,
             has_result,
             review,
         };
         self.open.insert(self.last, open);
-        self.last
+        let request = self.last;
+        (0..count as u32).map(move |index| RequestItem { request, index, was_busy: false })
     }
 
     fn remove(&mut self, request: u64) -> Option<OpenRequest> {
@@ -209,11 +197,8 @@ impl Requests {
     /// Records that a transfer without a result may take long, so that it delays no others of a request that is
     /// answered at once.
     pub(super) fn defer(&mut self, waiter: RequestItem, effects: &mut Effects) {
-        if let Some(open) = self
-            .open
-            .get_mut(&waiter.request)
-            .filter(|open| matches!(open.response_mode, ResponseMode::AtOnce | ResponseMode::Transactions))
-        {
+        let Some(open) = self.open.get_mut(&waiter.request) else { return };
+        if matches!(open.response_mode, ResponseMode::AtOnce | ResponseMode::Transactions) {
             open.deferred.insert(waiter.index);
             open.respond_if_ready(effects);
         }
@@ -242,7 +227,6 @@ impl Requests {
         }
     }
 
-    /// When the next request is due for a [review](Requests::review).
     pub(super) fn next_review(&self) -> Option<Time> {
         self.reviews.first().map(|(due, _)| *due)
     }
@@ -258,7 +242,6 @@ impl Requests {
         assert!(self.waiting == 0 || !self.open.is_empty(), "every result is for an open request");
     }
 
-    /// Refuses all requests.
     pub(super) fn refuse_all(&mut self, refused: &Refused, answers: &mut ReplyQueue, effects: &mut Effects) {
         self.waiting = 0;
         self.of_users.clear();

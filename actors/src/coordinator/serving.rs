@@ -1,49 +1,43 @@
-//! The coordinator of two-phase commit while its node leads: begins attempts, counts votes, and announces decisions.
+//! The coordinator of two-phase commit while its node leads: begins attempts, and acts on their decisions.
 //!
-//! The `txn` module describes the protocol and its sources.
+//! [`crate::two_phase_commit`] describes the protocol and its sources.
 //!
 //! # Invariants
 //!
 //! - A transaction has at most one undecided attempt. A retry begins only when the ledger has reported the end of the
 //!   last one.
-//! - A vote counts only for the attempt that it names.
 //! - The decision that clients and participants receive is the applied one, never the proposed one.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use drachma_ledger::collections::{DenseMap, dense_map};
-use drachma_ledger::commit::votes::owns_left_key;
-use drachma_ledger::output::{CoordinatedTxn, TxnOutput};
-use drachma_ledger::{merge_replies, swap_replies};
+use drachma_ledger::output::TxnOutput;
+use drachma_ledger::swap_replies;
 use drachma_protocol::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::{STEPS_LIMIT, TxnBundleReply};
 use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, Response, TransactionDone};
-use drachma_protocol::message::command::{Begin, Command, Decide, Prepare, Resolve, Verdict};
-use drachma_protocol::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
+use drachma_protocol::message::command::{Begin, Command, Prepare, Resolve, Verdict};
+use drachma_protocol::message::txn::{BundleEnded, Resolved, TxnMessage, VoteKind};
 use drachma_protocol::model::{
-    Action, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, REQUESTERS_LIMIT, Reason, Reply,
-    Transfer, TransferResult,
+    Action, EncodedAction, Grant, Outcome, REQUESTERS_LIMIT, Reason, Reply, Transfer, TransferResult,
 };
 use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{LogTime, Moment, Span, Time};
+use drachma_protocol::time::{Moment, Span, Time};
 use smallvec::{SmallVec, smallvec};
 
-use super::attempt::{AbortCause, AttemptState};
 use super::bundles::CoordinatorBundles;
-use super::decisions::{AppliedDecision, AttemptKey, Decisions, Groups};
+use super::decisions::{AppliedDecision, AttemptKey, Decisions};
 use super::expiry::{EXPIRY_TIMEOUT, MAX_EXPIRY_ATTEMPTS};
 use super::intake;
-use super::large::reserve_reply_memory;
 use super::peers::Peers;
 use super::queues::Queues;
 use super::requests::{RequestItem, Requests};
-use crate::coordinator::recovery::{self, AttemptStatus, InquiryAnswer, RecoveryAction};
+use super::votes::{AbortCause, AttemptState};
 use crate::role::local::{Follow, Serve};
 use crate::role::{Effect, Event, RoleSummary, Timer};
-use crate::two_phase_commit::role::{Context, RolePhase, ServingRole, ignore, refused};
+use crate::two_phase_commit::role::{Context, RolePhase, ServingRole};
 use crate::two_phase_commit::{label, summarise};
 
 /// Maximum number of transactions that are begun or ended in one step.
@@ -58,10 +52,9 @@ const BACKOFF_DOUBLINGS: u32 = 5;
 ///   with an undecided record from its predecessor. A transaction that is neither in `txns` nor in `decisions` is not
 ///   in progress, and cannot resume.
 /// - A transaction is removed from `txns` only when an output of the ledger shows that its last attempt has ended.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ServingCoordinator {
-    ballot: Ballot,
-
+    pub(super) ballot: Ballot,
     // The age counter: the last value assigned or received.
     pub(super) counter: u64,
     pub(super) requests: Requests,
@@ -73,7 +66,7 @@ pub struct ServingCoordinator {
     pub(super) decisions: Decisions,
     pub(super) bundles: CoordinatorBundles,
     pub(super) peers: Peers,
-    proposals: Vec<Command>,
+    pub(super) proposals: Vec<Command>,
 }
 
 /// The requests that wait for one transaction.
@@ -86,7 +79,7 @@ pub(super) type Txns = DenseMap<TxnId, Box<Txn>>;
 pub(super) struct Txn {
     pub(super) action: Action,
     // As it is logged and sent.
-    encoded: EncodedAction,
+    pub(super) encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
     // The same in all attempts, so that the transaction eventually becomes the oldest, and wins its conflicts.
@@ -111,7 +104,7 @@ enum AttachResult {
 }
 
 impl Txn {
-    fn others(&self) -> impl Iterator<Item = GroupId> + use<'_> {
+    pub(super) fn others(&self) -> impl Iterator<Item = GroupId> + use<'_> {
         self.participants.others()
     }
 
@@ -128,87 +121,6 @@ impl Txn {
 }
 
 impl ServingCoordinator {
-    fn new(ballot: Ballot, counter: u64, seed: u64) -> ServingCoordinator {
-        ServingCoordinator {
-            ballot,
-            counter,
-            requests: Requests::default(),
-            backlog: VecDeque::new(),
-            txns: dense_map(seed),
-            queues: Queues::default(),
-            timers: BTreeSet::new(),
-            decisions: Decisions::new(seed),
-            bundles: CoordinatorBundles::default(),
-            peers: Peers::default(),
-            proposals: Vec::new(),
-        }
-    }
-
-    /// Takes over a record of the previous leader, by the table in `txn/recovery.rs`.
-    fn recover(&mut self, record: CoordinatedTxn, log_time: LogTime, cx: &mut Context<'_>) {
-        let CoordinatedTxn { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
-        let at = record.at;
-        let swapped = record.swapped;
-        let by = record.by;
-        let key = (txn, attempt);
-        assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
-        let others: Groups = participants.others().collect();
-        let remaining = Span(deadline.0.saturating_sub(log_time.0));
-        let (row, next) = recovery::recovery_action(verdict, remaining, others.len());
-        cx.effects.trace(Event::Recovery, || format!("{row} {}", label(txn, attempt)));
-        self.counter = self.counter.max(age.counter);
-        planted!(
-            Bug::DecisionsForgotten => if verdict.is_some() { return },
-            Bug::UndecidedForgotten => if verdict.is_none() { return },
-            else {}
-        );
-
-        let (mut current, is_overdue) = match next {
-            RecoveryAction::Announce(verdict) => {
-                let decided = AppliedDecision { verdict, at, action, by, swapped };
-                return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
-            }
-            RecoveryAction::Forget => {
-                let decided = AppliedDecision { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
-                return self.decisions.recover(key, decided, Groups::new(), &mut self.peers, cx.now);
-            }
-            RecoveryAction::RequestVotes(rest) => {
-                (AttemptState::new(attempt, participants.groups().len(), cx.now + rest), false)
-            }
-            RecoveryAction::Abort => (AttemptState::new(attempt, participants.groups().len(), cx.now), true),
-        };
-        current.begun = true;
-        current.given_up = is_overdue;
-        current.answers = values;
-        if let Some(vote) = vote {
-            current.vote(0, cx.shared.compatible_vote(vote));
-        }
-
-        self.peers.add(others, cx.now);
-        if let Action::Expire(expire) = &action {
-            self.queues.expiring.insert(expire.named().txn);
-        }
-        let prepare_deadline = current.deadline;
-        let encoded = EncodedAction::from(action.clone());
-        let recovered = Txn {
-            action,
-            encoded,
-            by,
-            age,
-            participants,
-            waiters: Waiters::new(),
-            tries: 0,
-            due: None,
-            current: Some(current),
-        };
-        assert!(
-            self.txns.insert(txn, Box::new(recovered)).is_none(),
-            "a transaction has at most one undecided attempt"
-        );
-        self.propose_decision(txn);
-        self.set_timer(txn, Some(prepare_deadline));
-    }
-
     /// Begins a client's transaction, unless its result is known, or it has to wait.
     pub(super) fn start(&mut self, waiter: RequestItem, action: Action, cx: &mut Context<'_>) {
         let id = action.txn(&cx.shared.map);
@@ -366,66 +278,6 @@ impl ServingCoordinator {
         txn.current.take()
     }
 
-    fn take_vote(
-        &mut self,
-        id: TxnId,
-        group: GroupId,
-        vote: VoteKind,
-        at: Moment,
-        values: Vec<OperationReply>,
-        cx: &mut Context<'_>,
-    ) {
-        // An attempt may be aborted at any time before its decision, whatever the votes are.
-        let vote = if reserve_reply_memory(self, id, group, &values) { vote } else { VoteKind::Expired };
-        let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(current) = &mut txn.current else { return };
-        let Some(position) = txn.participants.groups().position(|other| other == group) else { return };
-        if vote == VoteKind::Yes && !values.is_empty() {
-            let action = &txn.action;
-            let shards = txn.participants.shards_of(group);
-            current.add_replies(position, values, |operation| owns_left_key(action, operation, shards, &cx.shared.map));
-        }
-        current.vote(position, vote);
-        current.at = current.at.latest(at);
-        self.propose_decision(id);
-    }
-
-    // Proposes the verdict if the votes determine one.
-    fn propose_decision(&mut self, id: TxnId) {
-        planted!(Bug::BundleEndsTogether => if super::planted::awaits_others(self, id) { return }, else {});
-        let Some(txn) = self.txns.get_mut(&id) else { return };
-        let Some(current) = &mut txn.current else { return };
-        if current.proposed.is_some() {
-            return;
-        }
-        let Some(mut verdict) = current.verdict() else { return };
-        assert!(current.begun, "a decision never overtakes its Begin");
-
-        let mut replies = Vec::new();
-        let with_replies =
-            txn.action.transaction().filter(|transaction| transaction.operations.iter().any(Operation::has_reply));
-        if let (Verdict::Commit, Some(transaction)) = (verdict, with_replies) {
-            replies = merge_replies(transaction, std::mem::take(&mut current.answers));
-            if !transaction.matches_replies(&replies) {
-                verdict = Verdict::Abort; // A participant's replies are incomplete.
-            } else if replies.iter().map(Reply::bytes).sum::<usize>() > REPLIES_LIMIT {
-                verdict = Verdict::Reject(Reason::TooLarge.into());
-            }
-            if verdict != Verdict::Commit {
-                replies.clear();
-            }
-        }
-
-        current.proposed = Some(verdict);
-        self.proposals.push(Command::Decide(Decide {
-            txn: id,
-            attempt: current.attempt,
-            verdict,
-            at: current.at,
-            replies,
-        }));
-    }
-
     // Handles an applied decision. Only the first one counts, whatever this leader has proposed.
     fn on_decided(
         &mut self,
@@ -504,6 +356,7 @@ impl ServingCoordinator {
     fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
         self.answer_late(id, cx);
         let Some(txn) = self.txns.get_mut(&id) else { return };
+        // No client waits for an expiry, so it is retried a limited number of times on its own account.
         let is_due = matches!(txn.action, Action::Expire(_)) && !ended.given_up && txn.tries < MAX_EXPIRY_ATTEMPTS;
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
@@ -526,76 +379,6 @@ impl ServingCoordinator {
         (late, txn.waiters) = txn.waiters.drain(..).partition(|waiter| self.requests.deadline(*waiter) <= cx.now);
         for waiter in late {
             self.requests.finish(waiter, &result.into(), cx.effects);
-        }
-    }
-
-    /// Handles a vote of another group.
-    fn on_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
-        self.counter = self.counter.max(vote.counter);
-        let Some(txn) = self.txns.get(&vote.txn).filter(|txn| txn.current.is_some()) else {
-            return self.on_stray_vote(from, vote, cx);
-        };
-
-        // A yes vote for an earlier attempt proves nothing, because that attempt's abort releases what it has reserved.
-        let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
-        let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
-        if is_current && txn.others().any(|group| group == vote.group) {
-            self.take_vote(vote.txn, vote.group, vote.vote, vote.at, vote.values.clone(), cx);
-        } else {
-            self.on_stray_vote(from, vote, cx);
-        }
-    }
-
-    /// Handles the votes and acknowledgements that a group has bundled.
-    fn on_bundle_reply(&mut self, from: Address, reply: &TxnBundleReply, cx: &mut Context<'_>) {
-        if reply.count() > STEPS_LIMIT {
-            return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
-        }
-        self.peers.on_leader_message(reply.group, from.node, cx);
-        for vote in reply.votes() {
-            self.on_vote(from, &vote, cx);
-        }
-        for key in &reply.resolved {
-            self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
-        }
-        for (txn, _) in &reply.waiting {
-            defer(self, *txn, cx);
-        }
-    }
-
-    // Handles a vote on an attempt that is not in progress. A yes vote counts as an inquiry, unless the decision is on
-    // its way.
-    fn on_stray_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
-        if vote.vote == VoteKind::Yes && !self.decisions.was_announced((vote.txn, vote.attempt)) {
-            let inquire = Inquire { txn: vote.txn, attempt: vote.attempt, group: vote.group };
-            self.on_inquire(from, &inquire, cx);
-        }
-    }
-
-    /// Answers a participant's inquiry, by the table in `txn/recovery.rs`.
-    fn on_inquire(&mut self, from: Address, inquire: &Inquire, cx: &mut Context<'_>) {
-        let Inquire { txn, attempt, group } = *inquire;
-        let known = self.known(txn, attempt);
-        let (row, answer) = recovery::answer(self.ballot, attempt.ballot, known);
-        cx.effects.trace(Event::Inquiry, || format!("{row} {}", label(txn, attempt)));
-        if let InquiryAnswer::Resolve(verdict) = answer {
-            let presumed =
-                || TxnMessage::Resolve(Resolve { txn, attempt, verdict, at: Moment::default(), values: Vec::new() });
-            let resolve = self.decisions.message((txn, attempt)).unwrap_or_else(presumed);
-            cx.send(group, Some(from.node), resolve);
-        }
-    }
-
-    fn known(&self, txn: TxnId, attempt: Attempt) -> AttemptStatus {
-        let current = self.txns.get(&txn).and_then(|txn| txn.current.as_ref());
-        if current.is_some_and(|current| current.attempt == attempt) {
-            AttemptStatus::InProgress
-        } else if let Some(verdict) = self.decisions.verdict((txn, attempt)) {
-            AttemptStatus::Decided(verdict)
-        } else if self.txns.contains_key(&txn) || self.decisions.has(txn) {
-            AttemptStatus::Replaced
-        } else {
-            AttemptStatus::Unknown
         }
     }
 
@@ -628,8 +411,14 @@ impl ServingCoordinator {
         }
     }
 
-    // Changes the time of a transaction's timer.
-    fn set_timer(&mut self, id: TxnId, due: Option<Time>) {
+    /// Lets the responses to a waiting transaction's requests leave without it.
+    pub(super) fn defer(&mut self, id: TxnId, cx: &mut Context<'_>) {
+        for waiter in self.txns.get(&id).into_iter().flat_map(|txn| &txn.waiters) {
+            self.requests.defer(*waiter, cx.effects);
+        }
+    }
+
+    pub(super) fn set_timer(&mut self, id: TxnId, due: Option<Time>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
         if let Some(old) = std::mem::replace(&mut txn.due, due) {
             self.timers.remove(&(old, id));
@@ -646,7 +435,13 @@ impl ServingRole for ServingCoordinator {
 
     fn begin(mut serve: Serve, cx: &mut Context<'_>) -> ServingCoordinator {
         let coordinated = std::mem::take(&mut serve.coordinated);
-        let mut serving = ServingCoordinator::new(serve.ballot, serve.counter, cx.shared.limits.seed);
+        let mut serving = ServingCoordinator {
+            ballot: serve.ballot,
+            counter: serve.counter,
+            txns: dense_map(cx.shared.limits.seed),
+            decisions: Decisions::new(cx.shared.limits.seed),
+            ..ServingCoordinator::default()
+        };
         serving.bundles.recover(&mut serve, &mut serving.peers, cx);
         for record in coordinated {
             serving.recover(record, serve.time, cx);
@@ -657,7 +452,7 @@ impl ServingRole for ServingCoordinator {
 
     // Refuses all waiting requests, because another leader will know their results.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
-        let deposed = Refused { why: RefusalReason::Deposed, ..refused(follow) };
+        let deposed = Refused { why: RefusalReason::Deposed, ..follow.refusal() };
         self.requests.refuse_all(&deposed, &mut cx.shared.answers, cx.effects);
     }
 
@@ -694,7 +489,7 @@ impl ServingRole for ServingCoordinator {
                     self.schedule_retry(txn, &over, cx);
                 }
             }
-            TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => defer(self, txn, cx),
+            TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => self.defer(txn, cx),
             TxnOutput::Due(expire) => self.on_due(expire, cx),
             TxnOutput::BundleVoted(vote) if vote.id.home == cx.shared.me.group => {
                 let alone = self.bundles.on_own_vote(vote, &mut self.requests, cx);
@@ -779,7 +574,7 @@ impl ServingRole for ServingCoordinator {
             _ => return cx.effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
         match phase {
-            RolePhase::Following(follow) => cx.effects.reply(origin, Response::Refused(refused(follow))),
+            RolePhase::Following(follow) => cx.effects.reply(origin, Response::Refused(follow.refusal())),
             RolePhase::Serving(serving) => intake::on_command(serving, origin, &command, by, cx),
         }
     }
@@ -813,8 +608,8 @@ impl ServingRole for ServingCoordinator {
             else {}
         );
         self.begin_queued(cx);
-        let shared = (&mut self.requests, &mut self.peers);
-        let alone = self.bundles.begin(self.ballot, shared, &mut self.proposals, cx);
+
+        let alone = self.bundles.begin(self.ballot, &mut self.requests, &mut self.peers, &mut self.proposals, cx);
         self.backlog.extend(alone);
         for _ in 0..MAX_PER_STEP {
             let Some((waiter, action)) = self.backlog.pop_front() else { break };
@@ -854,13 +649,6 @@ impl ServingRole for ServingCoordinator {
         self.requests.check();
         self.decisions.check();
         self.bundles.check();
-    }
-}
-
-/// Lets the responses to a waiting transaction's requests leave without it.
-fn defer(serving: &mut ServingCoordinator, id: TxnId, cx: &mut Context<'_>) {
-    for waiter in serving.txns.get(&id).into_iter().flat_map(|txn| &txn.waiters) {
-        serving.requests.defer(*waiter, cx.effects);
     }
 }
 

@@ -13,7 +13,7 @@
 //! | every second | a *digest* of its map | one neighbour |
 //! | a peer's digest differs from its own | its map | that peer |
 //! | a peer's map lacks facts | news with them, and the *reports* of its replicas | that peer |
-//! | it starts, or hears of a newer [access list](drachma_protocol::placement::access) | a request for it | placement voters |
+//! | it starts, or hears of a newer [access list](access) | a request for it | placement voters |
 //! | a peer asks for the access list | the list if it is newer (once a round), or else its map | that peer |
 //!
 //! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the
@@ -153,12 +153,10 @@ impl ClusterMapSync {
         u64::from(self.saving.is_some()) + u64::from(self.unsaved.is_some())
     }
 
-    /// See [`MapTrust::unverified`].
     pub fn unverified(&self) -> Vec<(GroupId, NodeId)> {
         self.trust.unverified().collect()
     }
 
-    /// What the node knows of the access list.
     pub fn access(&self) -> &AccessListSync {
         &self.access
     }
@@ -200,12 +198,10 @@ impl ClusterMapSync {
         self.change(source, |_, draft| merged(draft.access.replace(version) != Some(version)));
     }
 
-    /// See [`MapTrust::take_confirmation`].
     pub fn take_confirmation(&mut self, group: GroupId) -> bool {
         self.trust.take_confirmation(group)
     }
 
-    /// Removes and returns the next output.
     pub fn pop(&mut self) -> Option<MapSyncOutput> {
         self.outputs.pop_front().or_else(|| {
             if self.saving.is_some() {
@@ -308,7 +304,6 @@ impl ClusterMapSync {
         self.change(Source::Announcement, |trust, draft| trust.on_removal(draft, from));
     }
 
-    /// Merges the report of a replica of this node.
     pub fn on_own_report(&mut self, hosted: &HostedReplicas, fact: &GroupFact) {
         self.change(Source::OwnLog, |trust, draft| trust.on_own_report(draft, hosted, fact));
     }

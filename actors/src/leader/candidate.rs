@@ -63,8 +63,9 @@ pub(super) struct Candidate {
     is_waiting: bool,
     // The claims that it has last sent to the replicas as unmet.
     unmet: Vec<Claim>,
-    // Only set by a planted bug, in which the previous leader's request replaces promises.
-    appointed: bool,
+    // For a planted bug, in which the previous leader's request replaces promises.
+    #[cfg(any(feature = "planted", debug_assertions))]
+    pub(super) is_appointed: bool,
 }
 
 /// A promise whose parts are still arriving.
@@ -90,13 +91,9 @@ impl Candidate {
 
     /// The last accepted ballot of this node's log, and the length accepted under it.
     pub(super) fn reached(&self, own: NodeId) -> AcceptedPosition {
-        self.promises
-            .get(&own)
-            .map(|PartialPromise { promise, .. }| (promise.accepted, promise.reached))
-            .unwrap_or_default()
+        self.promises.get(&own).map(|partial| AcceptedPosition::of(&partial.promise)).unwrap_or_default()
     }
 
-    /// The nodes whose promises are complete.
     pub(super) fn promised_by(&self) -> impl Iterator<Item = NodeId> {
         self.complete_promises().map(|(node, _)| *node)
     }
@@ -128,13 +125,13 @@ impl Candidate {
         let log_state = |promise: &Promise| (promise.accepted, promise.length, promise.chosen);
         match self.promises.get_mut(&node) {
             Some(partial) if partial.is_complete => return false,
-            Some(PartialPromise { promise, is_complete: done })
+            Some(PartialPromise { promise, is_complete })
                 if log_state(promise) == log_state(&part)
                     && part.start == promise.start.plus(promise.entries.len())
                     && part.start > first =>
             {
                 promise.entries.extend(part.entries);
-                *done = is_last;
+                *is_complete = is_last;
             }
             _ if part.start == first => {
                 self.promises.insert(node, PartialPromise { promise: part, is_complete: is_last });
@@ -145,7 +142,6 @@ impl Candidate {
     }
 }
 
-/// A replica that has promised.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PromisedReplica {
     pub(super) node: NodeId,
@@ -156,16 +152,11 @@ pub(super) struct PromisedReplica {
 
 impl PromisedReplica {
     pub(super) fn new(node: NodeId, promise: &Promise) -> PromisedReplica {
-        PromisedReplica {
-            node,
-            incarnation: promise.incarnation,
-            process_nonce: promise.process_nonce,
-            chosen: promise.chosen,
-        }
+        let Promise { incarnation, process_nonce, chosen, .. } = *promise;
+        PromisedReplica { node, incarnation, process_nonce, chosen }
     }
 }
 
-/// The result of a won election.
 #[derive(Debug)]
 pub(super) struct ElectionResult {
     pub(super) ballot: Ballot,
@@ -185,7 +176,7 @@ impl Candidate {
     /// Starts an election. The new ballot is persisted at the local replica before any other is asked, so that this
     /// node cannot use it again after a restart. Returns `None` if this replica may not campaign, or there is no higher
     /// ballot.
-    pub(super) fn campaign(appointed: bool, cx: &mut Context<'_>) -> Option<Candidate> {
+    pub(super) fn campaign(cx: &mut Context<'_>) -> Option<Candidate> {
         let common = &mut *cx.common;
         let me = common.me().filter(|_| common.may_campaign())?;
         // Real elections never exhaust the rounds, but a faulty peer may have sent the last one. Wrapping around would
@@ -218,7 +209,8 @@ impl Candidate {
             clocks: GroupClock::new(common.config.heartbeat),
             is_waiting: false,
             unmet: Vec::new(),
-            appointed,
+            #[cfg(any(feature = "planted", debug_assertions))]
+            is_appointed: false,
         };
         candidate.send_prepare(common.config.node, cx);
         Some(candidate)
@@ -279,7 +271,6 @@ impl Candidate {
         }
     }
 
-    /// Handles a promise of this ballot.
     pub(super) fn on_promise(&mut self, node: NodeId, promise: Promise, cx: &mut Context<'_>) -> PhaseChange {
         assert_eq!(promise.ballot, self.ballot, "a promise only counts for its own ballot");
         let Some(voter) = cx.common.membership.voter_id(node, promise.incarnation) else {
@@ -341,7 +332,6 @@ impl Candidate {
         self.try_to_win(cx)
     }
 
-    /// Handles progress of the local replica.
     pub(super) fn on_applied(&mut self, applied: &ApplyProgress, cx: &mut Context<'_>) -> PhaseChange {
         self.record_applied(applied.applied, applied.chosen, applied.leader);
         self.try_to_win(cx)
@@ -529,7 +519,7 @@ impl Candidate {
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
         let is_old = is_reused || (has_quorum && old_copies.contains(&common.config.node));
         let has_won = (all_promised || has_quorum) && !waits && !is_old;
-        if !has_won && !self.appointed {
+        if planted!(Bug::TransferWithoutPhaseOne => !has_won && !self.is_appointed, else !has_won) {
             return None;
         }
         let old_copies = if has_quorum { old_copies } else { BTreeSet::new() };
@@ -565,8 +555,8 @@ impl Candidate {
         let promise =
             |node| self.promises.get(&node).filter(|partial| partial.is_complete).map(|partial| &partial.promise);
         let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
-        let shown = (promise.accepted, promise.reached);
-        let has = (other.accepted, other.reached);
+        let shown = AcceptedPosition::of(promise);
+        let has = AcceptedPosition::of(other);
         let peer_progress = PeerProgress::from(other.evidence.remembered.clone());
         let replica = common.membership.voter_id(node, promise.incarnation);
         replica.is_some_and(|replica| peer_progress.contradicts(replica, self.ballot, shown, has))
@@ -624,7 +614,6 @@ impl Candidate {
         Some(ElectionResult { ballot: self.ballot, start, entries, followers, old_copies, members, clocks })
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.applied <= self.chosen, "only chosen entries are applied");
         assert!(self.ballot <= common.ballots.highest, "`highest` includes this node's ballot");

@@ -61,10 +61,25 @@ impl ClockReading {
     }
 }
 
+/// What operators were last told about the clocks.
+#[derive(Clone, Copy, Debug)]
+struct ClockReport {
+    agree: bool,
+    at: Time,
+}
+
+/// A quorum of clocks that agree. `spread` and `median` are of their offsets, in microseconds.
+#[derive(Clone, Copy, Debug)]
+struct Agreement {
+    count: usize,
+    spread: i128,
+    median: i128,
+}
+
 /// The date at a leader.
 ///
 /// Invariant: [`GroupClock::date`] never goes back. Whenever its inputs change, it continues from the previous value.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct GroupClock {
     // How long a reading is valid.
     lifetime: Span,
@@ -77,12 +92,12 @@ pub(super) struct GroupClock {
     readings: BTreeMap<ReplicaId, ClockReading>,
     // The agreed difference between the date and the monotonic clock.
     offset: Option<i128>,
-    // The last date, and its time.
-    last: (Date, Time),
+    // The date continues from `last_date`, which it had at `last_at`.
+    last_date: Date,
+    last_at: Time,
     // When the clocks were last compared.
     compared_at: Time,
-    // Whether the clocks agreed in the last report to operators, and the time of that report.
-    last_report: Option<(bool, Time)>,
+    last_report: Option<ClockReport>,
 }
 
 impl GroupClock {
@@ -92,43 +107,36 @@ impl GroupClock {
         GroupClock {
             lifetime: LIFETIME.max(heartbeats),
             monotonic_trust: MONOTONIC_TRUST.max(heartbeats),
-            rounds: VecDeque::new(),
-            readings: BTreeMap::new(),
-            offset: None,
-            last: (Date(0), Time(0)),
-            compared_at: Time(0),
-            last_report: None,
+            ..GroupClock::default()
         }
     }
 
     /// The date of the next entry.
     pub(super) fn date(&self, now: Time) -> Date {
-        let (last, since) = self.last;
         let now = now.min(self.compared_at + self.lifetime);
-        let passed = now.min(self.compared_at + self.monotonic_trust).since(since);
+        let passed = now.min(self.compared_at + self.monotonic_trust).since(self.last_at);
         match self.offset {
-            None => last + passed,
-            Some(ahead) => clamped_date(i128::from(now.0) + ahead).max(last + Span(passed.0 / 2)),
+            None => self.last_date + passed,
+            Some(ahead) => clamped_date(i128::from(now.0) + ahead).max(self.last_date + Span(passed.0 / 2)),
         }
     }
 
     /// The time at which the given date will be reached, if the clocks continue as they do.
     pub(super) fn time_of(&self, date: Date) -> Time {
-        let (last, since) = self.last;
-        let left = date.since(last);
+        let left = date.since(self.last_date);
         match self.offset {
-            None => since + left,
+            None => self.last_at + left,
             Some(ahead) => {
-                let agreed = (i128::from(date.0) - ahead).clamp(i128::from(since.0), i128::from(u64::MAX));
-                Time(agreed as u64).min(since + Span(left.0.saturating_mul(2)))
+                let agreed = (i128::from(date.0) - ahead).clamp(i128::from(self.last_at.0), i128::from(u64::MAX));
+                Time(agreed as u64).min(self.last_at + Span(left.0.saturating_mul(2)))
             }
         }
     }
 
-    /// Continues from the group's last date.
     pub(super) fn continue_from(&mut self, date: Date, now: Time) {
         let before = self.date(now);
-        self.last = (before.max(date), now);
+        self.last_date = before.max(date);
+        self.last_at = now;
         // After so long a time the monotonic clock may have jumped, and an old difference would move the date with it.
         if now >= self.compared_at + self.lifetime {
             self.offset = None;
@@ -137,7 +145,6 @@ impl GroupClock {
         assert!(self.date(now) >= before, "the date never goes back");
     }
 
-    /// Records the start of a round of heartbeats to all.
     pub(super) fn begin_round(&mut self, round: u64, now: Time) {
         assert!(self.rounds.back().is_none_or(|(last, _)| *last < round), "rounds begin in order");
         if self.rounds.len() == ROUNDS {
@@ -166,7 +173,6 @@ impl GroupClock {
         counts
     }
 
-    /// Recomputes the offset on which the clocks agree.
     pub(super) fn update_offset(&mut self, common: &Common) {
         let now = common.now;
         let before = self.date(common.now);
@@ -177,7 +183,8 @@ impl GroupClock {
             else self.agreed_offset(&common.membership)
         );
         if ahead != self.offset || now >= self.compared_at + self.monotonic_trust {
-            self.last = (before, now);
+            self.last_date = before;
+            self.last_at = now;
             self.offset = ahead;
         }
         self.compared_at = now;
@@ -190,8 +197,7 @@ impl GroupClock {
         let mut all: Vec<(ReplicaId, ClockReading)> =
             self.readings.iter().map(|(id, reading)| (*id, *reading)).collect();
         all.sort_by_key(|(id, reading)| (reading.middle(), *id));
-        // The size, spread and median of the best set so far.
-        let mut best: Option<(usize, i128, i128)> = None;
+        let mut best: Option<Agreement> = None;
         for first in 0..all.len() {
             for end in first + 1..=all.len() {
                 let set = &all[first..end];
@@ -201,19 +207,21 @@ impl GroupClock {
                 if !agree || !membership.is_quorum(|replica| set.iter().any(|(id, _)| *id == replica)) {
                     continue;
                 }
-                let middle = |at: usize| set[at].1.middle();
+                let middle = |at: usize| {
+                    let (_, reading) = set[at];
+                    reading.middle()
+                };
                 let count = set.len();
                 let spread = middle(count - 1) - middle(0);
                 let median = (middle((count - 1) / 2) + middle(count / 2)) / 2;
-                if best.is_none_or(|(most, least, _)| count > most || (count == most && spread < least)) {
-                    best = Some((count, spread, median));
+                if best.is_none_or(|best| count > best.count || (count == best.count && spread < best.spread)) {
+                    best = Some(Agreement { count, spread, median });
                 }
             }
         }
-        best.map(|(.., median)| median)
+        best.map(|best| best.median)
     }
 
-    /// The status for operators.
     pub(super) fn status(&self, common: &Common) -> ClocksStatus {
         let now = common.now;
         let date = self.date(common.now);
@@ -231,12 +239,12 @@ impl GroupClock {
         self.update_offset(cx.common);
         let agree = self.offset.is_some();
         // A new leader may have readings of only a few clocks.
-        let (agreed_before, reported_at) = *self.last_report.get_or_insert((true, now));
-        let interval = if agreed_before { self.lifetime } else { REPORT_INTERVAL };
-        if agree == agreed_before || now < reported_at + interval {
+        let last = *self.last_report.get_or_insert(ClockReport { agree: true, at: now });
+        let interval = if last.agree { self.lifetime } else { REPORT_INTERVAL };
+        if agree == last.agree || now < last.at + interval {
             return;
         }
-        self.last_report = Some((agree, now));
+        self.last_report = Some(ClockReport { agree, at: now });
         let status = self.status(cx.common);
         let clocks = status.clocks.iter().map(|clock| format!("{} {:+.3} s", clock.node, clock.ahead as f64 / 1e6));
         let clocks = clocks.collect::<Vec<_>>().join(", ");

@@ -33,13 +33,19 @@ pub(super) struct Common {
     pub(super) ballots: Ballots,
     pub(super) horizon: BallotHorizon,
     // The current leader, as far as this role knows.
-    pub(super) leader: Option<(Ballot, NodeId)>,
+    pub(super) leader: Option<KnownLeader>,
     pub(super) failure_detector: FailureDetector,
     // Whether this role looked for a quorum and found none.
     pub(super) no_quorum: bool,
     pub(super) backoff: ElectionBackoff,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct KnownLeader {
+    pub(super) ballot: Ballot,
+    pub(super) node: NodeId,
 }
 
 /// The highest ballots that a leader role knows.
@@ -61,17 +67,16 @@ pub(super) struct Context<'a> {
 #[derive(Debug)]
 #[must_use]
 pub(super) enum PhaseChange {
-    /// No change.
     Stay,
     /// Follow, and suspect the leader at `until`. With `notify`, inform the other roles of this node who may lead now;
     /// this always happens after a leadership.
-    Follow { until: Time, notify: bool },
+    Follow {
+        until: Time,
+        notify: bool,
+    },
     /// Ask whether others have lost the leader, too.
     PreVote,
-    /// Start an election. `appointed` is only set by a planted bug, in which the previous leader's request suffices to
-    /// win.
-    Campaign { appointed: bool },
-    /// The election is won.
+    Campaign,
     Lead(Box<ElectionResult>),
 }
 
@@ -93,24 +98,18 @@ impl Common {
 
     /// The response to requests that require the leader.
     pub(super) fn refusal(&self) -> Response {
-        let Follow { leader, no_quorum } = self.follow_hint();
-        let why = if no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
-        Response::Refused(client::Refused { why, leader, after: Span(0) })
+        Response::Refused(self.follow_hint().refusal())
     }
 
     /// The response to commands that are proposed but unanswered when a leadership ends. They may still be chosen, so
     /// it differs from an ordinary refusal.
     pub(super) fn deposed(&self) -> Response {
-        Response::Refused(client::Refused {
-            why: RefusalReason::Deposed,
-            leader: self.follow_hint().leader,
-            after: Span(0),
-        })
+        Response::Refused(client::Refused { why: RefusalReason::Deposed, ..self.follow_hint().refusal() })
     }
 
     /// The leader's node, for the other roles of this node.
     pub(super) fn follow_hint(&self) -> Follow {
-        let leader = self.leader.map(|(_, node)| node).filter(|node| *node != self.config.node);
+        let leader = self.leader.map(|leader| leader.node).filter(|node| *node != self.config.node);
         Follow { leader, no_quorum: self.no_quorum }
     }
 
@@ -123,7 +122,7 @@ impl Common {
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.
     pub(super) fn progress_in_refusal(&self, node: NodeId, refused: &Refused) -> Option<(ReplicaId, AcceptedPosition)> {
         let replica = self.membership.voter_id(node, refused.incarnation)?;
-        Some((replica, (refused.accepted, refused.reached?)))
+        Some((replica, AcceptedPosition { ballot: refused.accepted, length: refused.reached? }))
     }
 }
 
@@ -145,7 +144,6 @@ impl Context<'_> {
         }
     }
 
-    /// Sends a message to a replica of the group.
     pub(super) fn send(&mut self, node: NodeId, message: PaxosMessage) {
         self.effects.send_paxos(node, RoleKind::Replica, message);
     }
@@ -154,7 +152,7 @@ impl Context<'_> {
     pub(super) fn depose(&mut self, own: Ballot, promised: Ballot) -> PhaseChange {
         assert!(promised > own, "only a higher ballot deposes a leader");
         self.report_election(Event::Deposed, format!("{own}: {promised} was promised"));
-        if self.common.leader.is_some_and(|(ballot, _)| ballot == own) {
+        if self.common.leader.is_some_and(|leader| leader.ballot == own) {
             self.common.leader = None;
         }
         PhaseChange::Follow { until: self.common.back_off(), notify: false }

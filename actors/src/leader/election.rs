@@ -9,17 +9,15 @@ use drachma_protocol::ids::{Ballot, NodeId};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::paxos::{PreVoteReply, PreVoteRequest, StartElection};
-use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
-use super::common::{Common, Context, PhaseChange};
+use super::common::{Common, Context, KnownLeader, PhaseChange};
 use super::failure_detector::FailureDetector;
 use crate::role::{Event, Timer};
 
 /// Interval for repeating the request, because the others may notice the loss a little later.
 const RETRY_INTERVAL: Span = Span::from_millis(20);
 
-/// A pre-vote in progress.
 #[derive(Clone, Debug)]
 pub(super) struct PreVote {
     round: u64,
@@ -31,7 +29,6 @@ pub(super) struct PreVote {
 }
 
 impl PreVote {
-    /// Begins a pre-vote.
     pub(super) fn start(cx: &mut Context<'_>) -> PreVote {
         let common = &mut *cx.common;
         common.backoff.pre_votes += 1;
@@ -94,7 +91,7 @@ impl PreVote {
         }
         // Responses to a pre-vote do not outweigh several elections without a quorum.
         common.no_quorum &= common.backoff.is_active();
-        PhaseChange::Campaign { appointed: false }
+        PhaseChange::Campaign
     }
 
     /// Ends a pre-vote that has not led to an election.
@@ -112,7 +109,6 @@ impl PreVote {
         PhaseChange::Follow { until: common.now + common.config.heartbeat + pause, notify }
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.lost.is_subset(&self.heard), "only nodes that have responded can have lost the leader");
     }
@@ -127,7 +123,7 @@ impl Common {
 
     /// Whether this role, which does not lead, has no leader that it trusts.
     pub(super) fn has_lost_leader(&self) -> bool {
-        self.leader.is_none_or(|(_, node)| self.failure_detector.suspects(node, self.now))
+        self.leader.is_none_or(|leader| self.failure_detector.suspects(leader.node, self.now))
     }
 }
 
@@ -139,7 +135,6 @@ impl Context<'_> {
         PhaseChange::Follow { until: self.common.back_off(), notify: true }
     }
 
-    /// Responds to another node's pre-vote request.
     pub(super) fn on_pre_vote(&mut self, node: NodeId, request: &PreVoteRequest, leads: bool) {
         let lost = !leads && self.common.has_lost_leader();
         let reply = PreVoteReply { round: request.round, lost, ballot: self.common.ballots.highest };
@@ -150,7 +145,7 @@ impl Context<'_> {
     /// have suspected it.
     pub(super) fn on_link_lost(&mut self, node: NodeId, until: Time) -> PhaseChange {
         let common = &*self.common;
-        if common.leader.is_none_or(|(_, leader)| leader != node) {
+        if common.leader.is_none_or(|leader| leader.node != node) {
             return PhaseChange::Stay;
         }
         let delay = common.failure_detector.delay_after_disconnect(common.me());
@@ -164,7 +159,7 @@ impl Context<'_> {
         let common = &mut *self.common;
         // A leader that has just been removed is only known by its heartbeats.
         let leads = common.membership.node(message.ballot.replica) == Some(node)
-            || common.leader == Some((message.ballot, node));
+            || common.leader == Some(KnownLeader { ballot: message.ballot, node });
         // Only a promise to another candidate makes the request stale. A higher ballot of this node comes from an
         // election that it could not win, and a ballot that no replica has promised never deposes the leader.
         let is_older = message.ballot < common.ballots.promised && Some(common.ballots.promised.replica) != common.me();
@@ -175,7 +170,7 @@ impl Context<'_> {
         self.effects.notice(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
-        PhaseChange::Campaign { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
+        PhaseChange::Campaign
     }
 
     /// Handles this node's promise to another candidate. Returns the earliest time at which this node may campaign, so

@@ -54,12 +54,10 @@ impl FailureDetector {
         };
     }
 
-    /// Whether the connection to a node is broken.
     pub(super) fn is_down(&self, node: NodeId) -> bool {
         self.down.contains(&node)
     }
 
-    /// Whether the leader on `node` seems to have failed.
     pub(super) fn suspects(&self, node: NodeId, now: Time) -> bool {
         self.is_down(node) || now.since(self.last_heartbeat) >= self.timeout()
     }

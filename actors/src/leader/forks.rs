@@ -1,17 +1,17 @@
 //! Stops a group that has lost acknowledged writes, for example because a majority runs on old copies of its disks.
 //!
-//! Replicas of any group and backups make [claims](drachma_protocol::log::claim) about the entries that this group has chosen. One
-//! rule applies to all of them: **a log that lacks the entries of an open claim gets no leader.** A candidate with such
-//! a log does not win, and a leader steps down. So a stopped group writes nothing and changes no members, and the next
-//! election ends the stop once a voter has the entries again, or the claim is dismissed.
+//! Replicas of any group and backups make [claims](drachma_protocol::log::claim) about the entries that this group has
+//! chosen. One rule applies to all of them: **a log that lacks the entries of an open claim gets no leader.** A
+//! candidate with such a log does not win, and a leader steps down. So a stopped group writes nothing and changes no
+//! members, and the next election ends the stop once a voter has the entries again, or the claim is dismissed.
 //!
 //! A leader that lacks a claim's entries may merely be deposed. But if a claim was known before an election began, its
 //! entries were chosen before all promises, and Paxos puts them into the adopted log. If they are missing there, the
 //! claim is *confirmed*. So a healthy group confirms no true claim, whatever its clocks and delays.
 //!
 //! If old copies have led before any claim arrived, the log has forked: the marks and lineages of the replicas
-//! contradict each other ([`drachma_protocol::log::lineage`]). Then neither side counts the other or gets entries from it, and
-//! each claims its own writes.
+//! contradict each other ([`drachma_protocol::log::lineage`]). Then neither side counts the other or gets entries from
+//! it, and each claims its own writes.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,6 @@ impl ForkDetector {
         self.forked_nodes.iter().copied()
     }
 
-    /// Forgets the forks of the nodes for which `is_kept` is false.
     pub(super) fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.forked_nodes.retain(|node| is_kept(*node));
     }
@@ -95,7 +94,6 @@ impl Context<'_> {
         }
     }
 
-    /// Merges the claims that a voter has stored.
     pub(super) fn merge_claims(&mut self, node: NodeId, claims: &Claims) {
         if claims.all().is_empty() || !self.common.membership.voter_nodes().contains(&node) {
             return;

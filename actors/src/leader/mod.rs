@@ -1,10 +1,13 @@
 //! The leader role: runs elections and, once elected, proposes entries.
 //!
-//! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
-//! campaign, [`backoff`] spaces out failed ones, [`candidate`] runs phase 1, [`leading`] leads, and
-//! [`clocks`] determines the date. [`start_wait`] and [`forks`] guard against lost writes, and
-//! [`watchers`] tells clients about the next leader.
-//! Each handler returns the [`PhaseChange`] state, and only [`Leader::enter`] changes it.
+//! It is always in one phase, a [`LeaderState`]. A handler asks for another phase by returning a [`PhaseChange`], which
+//! only [`Leader::enter`] carries out.
+//!
+//! - **Following.** [`failure_detector`] suspects a silent leader, and [`watchers`] tells clients about the next one.
+//! - **Campaigning.** [`election`] decides when to campaign, [`backoff`] spaces out elections that fail, and
+//!   [`candidate`] runs phase 1. [`start_wait`] and [`forks`] guard against lost writes.
+//! - **Leading.** [`leading`] runs phase 2: it sends `Accept`, and counts the acceptances. [`clocks`] determines the
+//!   date.
 
 mod backoff;
 mod candidate;
@@ -27,6 +30,7 @@ use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::{Promise, Refused};
 use drachma_protocol::model::{Grant, Member};
+use drachma_protocol::planted::planted;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span, Time};
 
@@ -37,18 +41,15 @@ use crate::role::local::{HeartbeatSeen, MembersApplied};
 use crate::role::{Effects, Event, Input, LocalMessage, Message, ReplyQueue, Role, RoleSummary, Timer};
 use backoff::ElectionBackoff;
 use candidate::Candidate;
-use common::{Ballots, Common, Context, PhaseChange};
+use common::{Ballots, Common, Context, KnownLeader, PhaseChange};
 use election::PreVote;
 use failure_detector::FailureDetector;
 use leading::{ClientCall, Leading};
 use watchers::Watchers;
 
-/// Configuration of a leader role.
 #[derive(Clone, Debug)]
 pub struct LeaderConfig {
-    /// The node on which it runs.
     pub node: NodeId,
-    /// The group.
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
     pub founders: Vec<NodeId>,
@@ -57,7 +58,6 @@ pub struct LeaderConfig {
     pub first_members: Option<Vec<Member>>,
     /// The id of the group's replica on this node.
     pub incarnation: Incarnation,
-    /// Interval between heartbeats.
     pub heartbeat: Span,
     /// Silence after which a leader is suspected. Increases with measured delays.
     pub leader_timeout: Span,
@@ -156,7 +156,6 @@ impl Leader {
         }
     }
 
-    /// A summary of its state.
     pub fn summary(&self) -> RoleSummary {
         let mut summary = vec![("phase", self.phase().to_owned())];
         match &self.state {
@@ -169,8 +168,9 @@ impl Leader {
             LeaderState::Leading(leading) => summary.extend(leading.summary()),
         }
         let common = &self.common;
-        let leader =
-            common.leader.map_or_else(|| "none known".to_owned(), |(ballot, node)| format!("{node} ({ballot})"));
+        let leader = common
+            .leader
+            .map_or_else(|| "none known".to_owned(), |KnownLeader { ballot, node }| format!("{node} ({ballot})"));
         summary.push(("leader", leader));
         summary.push(("highest ballot", common.ballots.highest.to_string()));
         if common.no_quorum {
@@ -189,13 +189,12 @@ impl Leader {
         }
     }
 
-    /// Its status for operators.
     pub fn status(&self) -> LeaderStatus {
         let common = &self.common;
         let status = LeaderStatus {
             phase: LeaderPhase::Following,
             ballot: common.ballots.highest,
-            leader: common.leader.map(|(_, node)| node).filter(|node| !common.failure_detector.is_down(*node)),
+            leader: common.leader.map(|leader| leader.node).filter(|node| !common.failure_detector.is_down(*node)),
             no_quorum: common.no_quorum,
             waiting: 0,
             in_flight: 0,
@@ -254,7 +253,7 @@ impl Leader {
                     }
                     PhaseChange::Stay
                 }
-                PhaseChange::PreVote | PhaseChange::Campaign { .. } if is_quarantined => cx.stand_by(),
+                PhaseChange::PreVote | PhaseChange::Campaign if is_quarantined => cx.stand_by(),
                 PhaseChange::PreVote if !cx.common.may_campaign() => cx.stand_by(),
                 PhaseChange::PreVote => {
                     let pre_vote = PreVote::start(&mut cx);
@@ -262,8 +261,8 @@ impl Leader {
                     *state = LeaderState::PreVote(pre_vote);
                     next
                 }
-                PhaseChange::Campaign { appointed } => {
-                    if let Some(candidate) = Candidate::campaign(appointed, &mut cx) {
+                PhaseChange::Campaign => {
+                    if let Some(candidate) = Candidate::campaign(&mut cx) {
                         *state = LeaderState::Candidate(Box::new(candidate));
                     }
                     PhaseChange::Stay
@@ -309,7 +308,8 @@ impl Leader {
             }
             PaxosMessage::StartElection(message) => {
                 let follows = matches!(state, LeaderState::Following { .. } | LeaderState::PreVote(_));
-                cx.on_start_election(node, &message, follows)
+                let next = cx.on_start_election(node, &message, follows);
+                planted!(Bug::TransferWithoutPhaseOne => self.enter_as_appointed(next, effects), else next)
             }
             PaxosMessage::Promise(promise) => self.on_promise(node, promise.into_inner(), effects),
             PaxosMessage::Refused(refused) => self.on_refused(node, &refused, effects),
@@ -410,10 +410,9 @@ impl Leader {
         PhaseChange::Stay
     }
 
-    /// Handles a leader's heartbeat to this node's replica.
     fn on_heartbeat_seen(&mut self, heard: HeartbeatSeen, effects: &mut Effects) -> PhaseChange {
         let common = &mut self.common;
-        if heard.ballot < common.ballots.highest && common.leader.is_some_and(|(ballot, _)| ballot > heard.ballot) {
+        if heard.ballot < common.ballots.highest && common.leader.is_some_and(|leader| leader.ballot > heard.ballot) {
             return PhaseChange::Stay;
         }
         if matches!(&self.state, LeaderState::Candidate(candidate) if heard.ballot < candidate.ballot) {
@@ -424,7 +423,7 @@ impl Leader {
             return PhaseChange::Stay; // This leader's own heartbeat, from its own replica.
         }
 
-        let leader = Some((heard.ballot, heard.node));
+        let leader = Some(KnownLeader { ballot: heard.ballot, node: heard.node });
         let is_known = common.leader == leader;
         common.failure_detector.on_heartbeat(common.now, heard.succession);
         common.backoff.reset();
@@ -438,7 +437,7 @@ impl Leader {
         self.enter(PhaseChange::Follow { until, notify: false }, effects);
         if !is_known {
             effects.notice(Event::Follow, format!("{} leads with {}", heard.node, heard.ballot));
-            self.split(effects).1.notify_following();
+            Context { common: &mut self.common, effects }.notify_following();
         }
         self.notify_watchers(heard.node, effects);
         PhaseChange::Stay
@@ -536,7 +535,7 @@ impl Leader {
     fn check(&self) {
         let common = &self.common;
         assert!(
-            common.leader.is_none_or(|(ballot, _)| ballot <= common.ballots.highest),
+            common.leader.is_none_or(|leader| leader.ballot <= common.ballots.highest),
             "`highest` includes the leader's ballot"
         );
         match &self.state {

@@ -15,20 +15,25 @@ use drachma_protocol::time::Time;
 pub(super) struct StartWait {
     /// Whether the local replica has asked the other groups what they remember, and lacks answers.
     pub(super) awaits_groups: bool,
-    // For each unchecked voter: its process nonce, and the start of the first election in which it took part.
-    unchecked: BTreeMap<NodeId, (u64, Time)>,
+    unchecked: BTreeMap<NodeId, UncheckedProcess>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct UncheckedProcess {
+    process_nonce: u64,
+    // The start of the first election in which it took part.
+    since: Time,
 }
 
 impl StartWait {
-    /// Records that an unchecked process has promised in the election that began at `began`.
     pub(super) fn on_unchecked(&mut self, node: NodeId, process_nonce: u64, began: Time) {
-        if self.unchecked.get(&node).is_none_or(|(known, _)| *known != process_nonce) {
-            self.unchecked.insert(node, (process_nonce, began));
+        if self.unchecked.get(&node).is_none_or(|known| known.process_nonce != process_nonce) {
+            self.unchecked.insert(node, UncheckedProcess { process_nonce, since: began });
         }
     }
 
     /// When the wait began for the unchecked process on a node.
     pub(super) fn since(&self, node: NodeId) -> Option<Time> {
-        self.unchecked.get(&node).map(|(_, since)| *since)
+        self.unchecked.get(&node).map(|process| process.since)
     }
 }

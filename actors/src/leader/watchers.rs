@@ -30,7 +30,7 @@ impl Watchers {
         let common = &*cx.common;
         let is_usable =
             |node: &NodeId| *node == common.config.node || (*node != call.silent && !common.has_lost_leader());
-        if let Some(leader) = common.leader.map(|(_, node)| node).filter(is_usable) {
+        if let Some(leader) = common.leader.map(|leader| leader.node).filter(is_usable) {
             return cx.effects.reply(origin, Response::Leader(LeaderDone { leader: Some(leader) }));
         }
         if !by.may_take(1, UsageByUser::pool(&[&self.users], by.user(), WATCHERS_LIMIT)) {

@@ -9,15 +9,22 @@ use drachma_protocol::ids::MoveId;
 use drachma_protocol::message::moves::StreamId;
 use drachma_protocol::planted::planted;
 
-/// For each incoming move: its stream, and how many of its pieces are applied, or proposed in order by this leader.
+/// The position of each incoming move.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Imports(BTreeMap<MoveId, (StreamId, u64)>);
+pub(super) struct Imports(BTreeMap<MoveId, Import>);
+
+#[derive(Clone, Debug)]
+struct Import {
+    stream: StreamId,
+    // The number of pieces that are applied, or proposed in order by this leader.
+    next: u64,
+}
 
 impl Imports {
     /// Records that this many pieces of a stream are applied.
     pub(super) fn on_progress(&mut self, stream: StreamId, pieces: u64) {
-        let proposed = self.0.get(&stream.id).filter(|(known, _)| *known == stream).map_or(0, |(_, next)| *next);
-        self.0.insert(stream.id, (stream, pieces.max(proposed)));
+        let proposed = self.0.get(&stream.id).filter(|known| known.stream == stream).map_or(0, |known| known.next);
+        self.0.insert(stream.id, Import { stream, next: pieces.max(proposed) });
     }
 
     /// Forgets a move, and the cancelled ones of its shard, whose ends may never come.
@@ -32,7 +39,9 @@ impl Imports {
 
     /// Whether a piece may be new, and so must be proposed.
     pub(super) fn admit(&mut self, stream: StreamId, number: u64) -> bool {
-        let Some((_, next)) = self.0.get_mut(&stream.id).filter(|(known, _)| *known == stream) else { return true };
+        let Some(Import { next, .. }) = self.0.get_mut(&stream.id).filter(|known| known.stream == stream) else {
+            return true;
+        };
         let is_new = number >= *next;
         *next += u64::from(number == *next);
         planted!(Bug::ImportWithoutCursor => true, else is_new)

@@ -1,4 +1,4 @@
-//! The mover: transfers shards and accounts between groups while both keep serving.
+//! The mover: moves shards and accounts between groups while both keep serving.
 //!
 //! ```text
 //! operator   source                                                 target
@@ -39,9 +39,9 @@
 //! again.
 //!
 //! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too.
-//! See `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
+//! See `two_phase_commit/closed.rs` for its conditions, and for what the other groups do afterwards.
 //!
-//! **Accounting periods.** The mover also hosts the group's closer (`closer/`), which shares no state with the moves.
+//! **Accounting periods.** The mover also hosts the group's [`Closer`], which shares no state with the moves.
 //!
 //! # Why it is safe
 //!
@@ -96,7 +96,7 @@ use drachma_protocol::time::Time;
 use crate::closer::Closer;
 use crate::role::local::{Follow, Serve};
 use crate::role::{Event, LocalMessage, RoleSummary};
-use crate::two_phase_commit::role::{Context, GroupRole, RolePhase, ServingRole, ignore, refused};
+use crate::two_phase_commit::role::{Context, GroupRole, RolePhase, ServingRole, ignore};
 use crate::two_phase_commit::summarise;
 use imports::Imports;
 use source::OutgoingMove;
@@ -112,10 +112,9 @@ const COPIES_ON_DISK: u64 = 3;
 pub type Mover = GroupRole<ServingMover>;
 
 /// The state of a mover while its node leads. As a target it proposes what is new, and reports the results.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ServingMover {
     ballot: Ballot,
-    /// The format version of the group.
     format_version: u8,
     /// One for each record in the applied state.
     sources: BTreeMap<MoveId, OutgoingMove>,
@@ -302,30 +301,22 @@ impl ServingRole for ServingMover {
     const IGNORED: Event = Event::MoverIgnored;
 
     fn begin(serve: Serve, cx: &mut Context<'_>) -> ServingMover {
+        let sources = serve.departures.into_iter().map(|record| (record.id, OutgoingMove::new(record, cx.now)));
         ServingMover {
             ballot: serve.ballot,
             format_version: serve.format_version,
-            sources: serve
-                .departures
-                .into_iter()
-                .map(|record| (record.id, OutgoingMove::new(record, cx.now)))
-                .collect(),
-            ended: BTreeMap::new(),
-            orders: BTreeMap::new(),
+            sources: sources.collect(),
+
             open: serve.map.plain_shards_of(cx.shared.me.group),
-            proposals: Vec::new(),
-            imports: Imports::default(),
-            closer: Closer::default(),
             free_space: u64::MAX,
-            pace: GroupPace::default(),
-            next_piece_at: None,
+            ..ServingMover::default()
         }
     }
 
     // Refuses all waiting orders. They may still take effect, and can be repeated.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
         let refusals =
-            std::mem::take(&mut self.orders).into_values().map(|origin| (origin, Response::Refused(refused(follow))));
+            std::mem::take(&mut self.orders).into_values().map(|origin| (origin, Response::Refused(follow.refusal())));
         cx.shared.answers.send(refusals, cx.effects);
     }
 
@@ -416,7 +407,7 @@ impl ServingRole for ServingMover {
     ) {
         let response = match (phase, request.call) {
             _ if request.group != cx.shared.me.group => Response::refused(RefusalReason::WrongNode),
-            (RolePhase::Following(follow), _) => Response::Refused(refused(follow)),
+            (RolePhase::Following(follow), _) => Response::Refused(follow.refusal()),
             (RolePhase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
                 return serving.on_order(origin, call.order, cx);
             }
@@ -457,12 +448,8 @@ impl ServingRole for ServingMover {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources
-            .values()
-            .filter_map(OutgoingMove::deadline)
-            .chain(self.next_piece_at)
-            .chain(self.closer.deadline())
-            .min()
+        let moves = self.sources.values().filter_map(OutgoingMove::deadline);
+        moves.chain(self.next_piece_at).chain(self.closer.deadline()).min()
     }
 
     fn summary(&self) -> RoleSummary {

@@ -28,7 +28,6 @@ const FIRST_LIMIT: Span = Span::from_millis(45);
 /// The pause after an attempt that has failed because the dates of the two groups were too far apart.
 const DATE_MISMATCH_PAUSE: Span = Span::from_millis(1_000);
 
-/// A move of which this group is the source.
 #[derive(Clone, Debug)]
 pub(super) struct OutgoingMove {
     /// The move's record in the applied state.
@@ -116,7 +115,6 @@ impl OutgoingMove {
         }
     }
 
-    /// Handles a change of the record.
     pub(super) fn on_record(&mut self, record: Departure, cx: &mut Context<'_>) {
         let before = std::mem::replace(&mut self.record, record);
         assert!(before == record || !before.phase.is_decided(), "a decision is final");
@@ -165,10 +163,8 @@ impl OutgoingMove {
     pub(super) fn on_upgrade_finalized(&mut self, version: u8, cx: &mut Context<'_>) {
         if let Some(before) = self.copying().map(CopyStream::id) {
             cx.shared.last_number += 1;
-            self.stream = Some(CopyStream::new(
-                StreamId { number: cx.shared.last_number, format_version: version, ..before },
-                cx.now,
-            ));
+            let id = StreamId { number: cx.shared.last_number, format_version: version, ..before };
+            self.stream = Some(CopyStream::new(id, cx.now));
         }
     }
 
@@ -185,7 +181,6 @@ impl OutgoingMove {
         }
     }
 
-    /// Handles a piece from the replica.
     pub(super) fn on_pulled(&mut self, response: PieceResponse, cx: &mut Context<'_>) {
         let is_decided = self.record.phase.is_decided();
         if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == response.piece.stream && !is_decided)
@@ -215,7 +210,6 @@ impl OutgoingMove {
         self.copying().map_or(0, CopyStream::in_flight)
     }
 
-    /// Sends the piece that has waited.
     pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
         let urgency = self.urgency();
         if let Some(stream) = &mut self.stream {
@@ -223,7 +217,6 @@ impl OutgoingMove {
         }
     }
 
-    /// Handles a report of the target.
     pub(super) fn on_progress(
         &mut self,
         progress: &CopyProgress,
@@ -258,7 +251,7 @@ impl OutgoingMove {
         }
     }
 
-    /// The target has applied the decision.
+    /// Handles the target's acknowledgement of the decision.
     pub(super) fn on_ended(&mut self, proposals: &mut Vec<MoveCommand>) {
         if self.record.phase.is_decided() && self.announce.take().is_some() {
             proposals.push(MoveCommand::Forget(self.record.id));
@@ -300,10 +293,8 @@ impl OutgoingMove {
         // A new stream empties the copy, so no commit may be on its way.
         if self.stream.is_none() && matches!(phase, DeparturePhase::Copying(_)) {
             cx.shared.last_number += 1;
-            self.stream = Some(CopyStream::new(
-                StreamId { id, ballot, number: cx.shared.last_number, format_version: version },
-                cx.now,
-            ));
+            let stream = StreamId { id, ballot, number: cx.shared.last_number, format_version: version };
+            self.stream = Some(CopyStream::new(stream, cx.now));
         }
         let urgency = self.urgency();
         if self.attempt.is_none_or(|attempt| !attempt.is_committing) {
@@ -357,7 +348,6 @@ impl OutgoingMove {
         self.due = Some(timer.at);
     }
 
-    /// The status of the move, for operators.
     pub(super) fn status(&self, cx: &Context<'_>) -> MoveStatus {
         let Departure { id, to, phase, .. } = self.record;
         let rounds = self.stream.as_ref().map(|stream| &stream.rounds);
@@ -386,7 +376,6 @@ impl OutgoingMove {
         }
     }
 
-    /// The status of a move of accounts, for operators.
     pub(super) fn account_status(&self, cx: &Context<'_>) -> AccountMoveStatus {
         AccountMoveStatus {
             order: self.record.id.order,
@@ -404,7 +393,6 @@ impl OutgoingMove {
         }
     }
 
-    /// A readable summary.
     pub(super) fn summary(&self) -> String {
         format!("{} to {}: {:?}, {} attempts", self.record.id, self.target(), self.record.phase, self.attempts)
     }

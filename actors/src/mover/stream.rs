@@ -75,14 +75,12 @@ pub(super) fn gentle_window(bytes_per_second: u64) -> u64 {
 /// The pace of all streams of a group together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct GroupPace {
-    /// When the last piece was due.
     last_due: Time,
     /// The size of that piece.
     last_bytes: u64,
 }
 
 impl GroupPace {
-    /// When the next piece is due.
     pub(super) fn next(&self, bytes_per_second: u64) -> Time {
         self.last_due + Span(self.last_bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
     }
@@ -107,10 +105,8 @@ pub(super) struct HeldPiece {
 /// The rounds of a stream. A round lasts from its first pull until the target has all of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
-    /// The beginning of the current one, and its bytes so far.
-    current: Option<(Time, u64)>,
-    /// The duration and bytes of the last one.
-    last: Option<(Span, u64)>,
+    current: Option<OpenRound>,
+    last: Option<EndedRound>,
     /// The bytes of the largest one.
     largest: u64,
     /// Rounds that end before this time lead to no attempt.
@@ -123,11 +119,23 @@ pub(super) struct Rounds {
     pub(super) waits_for: Option<GroupId>,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct OpenRound {
+    begun: Time,
+    bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct EndedRound {
+    took: Span,
+    bytes: u64,
+}
+
 impl Rounds {
     /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the
     /// copy goes. Each further one would be longer by the same factor, so the rate is lifted at once.
     fn add(&mut self, bytes: u64, now: Time) {
-        let Some((begun, total)) = &mut self.current else { return };
+        let Some(OpenRound { begun, bytes: total }) = &mut self.current else { return };
         *total += bytes;
         if self.count > 0 && *total > self.largest && now.since(*begun) > SHORT_ROUND {
             self.stalls = self.stalls.max(STALLS);
@@ -135,12 +143,12 @@ impl Rounds {
     }
 
     fn end(&mut self, now: Time) {
-        let Some((begun, bytes)) = self.current.take() else { return };
+        let Some(OpenRound { begun, bytes }) = self.current.take() else { return };
         let took = now.since(begun);
-        let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
+        let is_stall = took > SHORT_ROUND && self.last.is_some_and(|last| took.0 > last.took.0 / 4 * 3);
         self.stalls = self.stalls.saturating_add(u32::from(is_stall));
         self.largest = self.largest.max(bytes);
-        self.last = Some((took, bytes));
+        self.last = Some(EndedRound { took, bytes });
         self.ended = now;
         self.count += 1;
     }
@@ -153,7 +161,7 @@ impl Rounds {
     /// When the next round should begin, unless it is urgent. While the copy keeps up, none is needed before the next
     /// attempt.
     fn next(&self) -> Time {
-        let is_short = self.last.is_some_and(|(took, _)| took <= SHORT_ROUND);
+        let is_short = self.last.is_some_and(|last| last.took <= SHORT_ROUND);
         if is_short { self.no_attempt_before } else { Time(0) }
     }
 
@@ -162,14 +170,14 @@ impl Rounds {
         if self.current.is_some() || self.waits_for.is_some() || self.ended < self.no_attempt_before {
             return false;
         }
-        let Some((took, bytes)) = self.last else { return false };
+        let Some(EndedRound { took, bytes }) = self.last else { return false };
         took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
     }
 
     /// The rate of the current or last round, in bytes per second.
     pub(super) fn rate(&self, now: Time) -> u64 {
-        let (took, bytes) =
-            self.current.map(|(begun, bytes)| (now.since(begun), bytes)).or(self.last).unwrap_or_default();
+        let so_far = self.current.map(|round| EndedRound { took: now.since(round.begun), bytes: round.bytes });
+        let EndedRound { took, bytes } = so_far.or(self.last).unwrap_or_default();
         bytes.saturating_mul(1_000_000) / took.0.max(1)
     }
 }
@@ -187,7 +195,14 @@ pub(super) enum Urgency {
     Seal(u64),
 }
 
-/// A stream at the source.
+#[derive(Clone, Debug)]
+struct SentSeal {
+    attempt: u64,
+    summary: ShardSummary,
+    /// Whether the target has reported that its copy matches.
+    is_confirmed: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct CopyStream {
     id: StreamId,
@@ -206,8 +221,8 @@ pub(super) struct CopyStream {
     probe: Option<RetryTimer>,
     /// Whether the offer was sent since the target's last response.
     is_probed: bool,
-    /// The attempt and summary of the last piece, if it has a seal, and whether the target has confirmed it.
-    seal: Option<(u64, ShardSummary, bool)>,
+    /// The seal of the last piece, if it has one.
+    seal: Option<SentSeal>,
     pub(super) rounds: Rounds,
 }
 
@@ -234,20 +249,19 @@ impl CopyStream {
         self.id
     }
 
-    /// The bytes that the target has acknowledged.
     pub(super) fn bytes(&self) -> u64 {
         self.acknowledged_bytes
     }
 
-    /// Whether the target owes a response.
     pub(super) fn awaits_target(&self) -> bool {
         self.probe.is_some()
     }
 
     /// The summary of the shard, if the target's copy is complete in this attempt.
     pub(super) fn complete(&self, attempt: u64) -> Option<&ShardSummary> {
-        let (sealed, summary, is_confirmed) = self.seal.as_ref()?;
-        (*is_confirmed && planted!(Bug::OlderSealCounted => true, else *sealed == attempt)).then_some(summary)
+        let seal = self.seal.as_ref()?;
+        (seal.is_confirmed && planted!(Bug::OlderSealCounted => true, else seal.attempt == attempt))
+            .then_some(&seal.summary)
     }
 
     /// Asks the target at once, if it owes a response.
@@ -297,14 +311,17 @@ impl CopyStream {
         self.rounds.rows_left = rows_left;
         self.rounds.waits_for = waits_for;
         self.rounds.add(bytes, cx.now);
-        let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
+        let seal = piece.seal.as_ref().map(|seal| SentSeal {
+            attempt: seal.attempt,
+            summary: seal.summary.clone(),
+            is_confirmed: false,
+        });
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
         self.probe.get_or_insert(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
         cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
         self.unacknowledged.push_back(piece);
     }
 
-    /// Handles a report of the target on this stream.
     pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Urgency, cx: &mut Context<'_>) {
         let Some(new) = progress.pieces.checked_sub(self.acknowledged_pieces) else { return };
         if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
@@ -330,8 +347,8 @@ impl CopyStream {
 
         // The target has everything that was sent, which may confirm the seal and end the round.
         self.probe = None;
-        if let Some((.., is_confirmed)) = &mut self.seal {
-            *is_confirmed |= progress.state == CopyState::Complete;
+        if let Some(seal) = &mut self.seal {
+            seal.is_confirmed |= progress.state == CopyState::Complete;
         }
         if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
             self.rounds.end(cx.now);
@@ -365,7 +382,7 @@ impl CopyStream {
         let is_in_round = self.rounds.rows_left > 0;
         let at = match urgency {
             Urgency::Paused => return probe,
-            Urgency::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => {
+            Urgency::Seal(attempt) if self.seal.as_ref().is_some_and(|seal| seal.attempt == attempt) => {
                 return probe;
             }
             Urgency::Seal(_) => cx.now,
@@ -382,7 +399,7 @@ impl CopyStream {
         // Timers are late by a millisecond or so, which must not lower the rate.
         self.next_pull = self.next_pull.clamp(Time(cx.now.0.saturating_sub(BETWEEN_ROUNDS.0)), cx.now);
         self.is_pulling = true;
-        self.rounds.current.get_or_insert((cx.now, 0));
+        self.rounds.current.get_or_insert(OpenRound { begun: cx.now, bytes: 0 });
         cx.effects.send_local(RoleKind::Replica, LocalMessage::Pull(PieceRequest { stream: self.id, history }));
         probe
     }

@@ -22,7 +22,7 @@ pub(super) struct ParticipantBundles {
     ends: PendingBundleEnds,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct BundleState {
     // The node that last sent a message about it.
     node: Option<NodeId>,
@@ -40,15 +40,7 @@ struct BundleState {
 
 impl BundleState {
     fn new(node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> BundleState {
-        BundleState {
-            node,
-            vote,
-            ending: false,
-            inquiries: 0,
-            awaited: None,
-            since: cx.now,
-            due: cx.now + cx.shared.inquire_after,
-        }
+        BundleState { node, vote, since: cx.now, due: cx.now + cx.shared.inquire_after, ..BundleState::default() }
     }
 
     /// Records the leader of the bundle's home. Returns whether it may lack the vote: it is another node, or `node` was
@@ -100,7 +92,6 @@ impl ParticipantBundles {
         self.entries.iter().filter(|(id, entry)| id.home == home && !entry.ending).count()
     }
 
-    /// Handles the end of a bundle.
     pub(super) fn on_end(&mut self, from: Address, end: BundleEnd, cx: &Context<'_>) {
         let entry = self.entries.entry(end.id).or_insert_with(|| BundleState::new(Some(from.node), None, cx));
         entry.node = Some(from.node);
@@ -136,7 +127,6 @@ impl ParticipantBundles {
         self.ends.propose(proposals, now);
     }
 
-    /// Handles the votes of this group.
     pub(super) fn on_voted(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
         let id = vote.id;
         let entry = self.entries.entry(id).or_insert_with(|| BundleState::new(None, None, cx));
@@ -211,12 +201,10 @@ impl ParticipantBundles {
         });
     }
 
-    /// When there is something to do.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.entries.values().map(|entry| entry.due).chain(self.ends.deadline()).min()
     }
 
-    /// A readable summary.
     pub(super) fn summary(&self) -> String {
         format!("{} in progress", self.entries.len())
     }

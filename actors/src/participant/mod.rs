@@ -47,7 +47,8 @@ const DOUBLINGS: u32 = 2;
 /// [`TxnConfig::inquire_after`](crate::two_phase_commit::TxnConfig::inquire_after).
 const APPLY_TIMEOUT_FACTOR: u64 = 8;
 /// While the coordinator is active, the decision is only missing if a message was lost on a working connection. So the
-/// interval is at least this many times [`TxnConfig::inquire_after`](crate::two_phase_commit::TxnConfig::inquire_after).
+/// interval is at least this many times
+/// [`TxnConfig::inquire_after`](crate::two_phase_commit::TxnConfig::inquire_after).
 const ACTIVE_COORDINATOR_FACTOR: u64 = 4;
 
 type AttemptKey = (TxnId, Attempt);
@@ -68,13 +69,12 @@ pub struct ServingParticipant {
     proposals: Vec<Command>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct OpenAttempt {
     // The node that last sent a message about it for its home.
     node: Option<NodeId>,
-    // The vote with the age counter and its moment, from applied state; `None` while the `Prepare` is in the log or in
-    // the queue.
-    vote: Option<(VoteKind, u64, Moment)>,
+    // `None` while the `Prepare` is in the log or in the queue.
+    vote: Option<OwnVote>,
     // The yes vote contains values, which are not stored here: a repeated `Prepare` computes them again.
     has_values: bool,
     // A `Resolve` is in the log.
@@ -88,11 +88,20 @@ struct OpenAttempt {
     due: Time,
 }
 
+/// This group's vote on an attempt.
+#[derive(Clone, Copy, Debug)]
+struct OwnVote {
+    kind: VoteKind,
+    // The group's age counter.
+    counter: u64,
+    at: Moment,
+}
+
 impl ServingParticipant {
     // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request.
     fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
         let InDoubt { txn, attempt, since, waiting, has_values } = record;
-        let vote = (!waiting).then_some((VoteKind::Yes, counter, since));
+        let vote = (!waiting).then_some(OwnVote { kind: VoteKind::Yes, counter, at: since });
         let before = self.insert((txn, attempt), OpenAttempt { vote, has_values, ..OpenAttempt::new(None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
@@ -133,7 +142,7 @@ impl ServingParticipant {
                 return;
             }
             entry.send_vote(key, cx);
-            if entry.has_values && entry.vote.is_some_and(|(vote, ..)| vote == VoteKind::Yes) {
+            if entry.has_values && entry.vote.is_some_and(|vote| vote.kind == VoteKind::Yes) {
                 entry.vote = None; // Until it is applied, no further copies are proposed.
                 self.proposals.push(Command::Prepare(prepare));
             }
@@ -147,7 +156,7 @@ impl ServingParticipant {
         if pressure.is_full() && prepare.action.decode().is_none_or(|action| is_refused(&action, pressure)) {
             // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
             // coordinator that releases need.
-            let vote = Some((VoteKind::Expired, prepare.age.counter, Moment::default()));
+            let vote = Some(OwnVote { kind: VoteKind::Expired, counter: prepare.age.counter, at: Moment::default() });
             return OpenAttempt { vote, ..OpenAttempt::new(Some(from.node), cx) }.send_vote(key, cx);
         }
 
@@ -220,7 +229,8 @@ impl ServingParticipant {
         let should_resend = cx.shared.leaders.redirected(from.node, redirect, cx.now);
         let leader = redirect.leader.filter(|node| cx.shared.leaders.hosts(Address { node: *node, ..from }));
         for (key, entry) in self.attempts.iter_mut().take(MAX_PER_STEP) {
-            if key.1.home != redirect.group {
+            let (_, attempt) = key;
+            if attempt.home != redirect.group {
                 continue;
             }
             if entry.node == Some(from.node) {
@@ -241,6 +251,7 @@ impl ServingParticipant {
     /// Handles an attempt's timer: forgets the attempt if it holds nothing, and otherwise inquires about its decision.
     fn on_due(&mut self, key: AttemptKey, cx: &mut Context<'_>) {
         let Some(entry) = self.attempts.get_mut(&key) else { return };
+        let (_, Attempt { home, .. }) = key;
         let interval = cx.shared.inquire_after;
         // The decision is in the log, which may be long.
         let apply_deadline = entry.since + Span(interval.0 * APPLY_TIMEOUT_FACTOR);
@@ -248,7 +259,7 @@ impl ServingParticipant {
             return self.set_timer(key, apply_deadline);
         }
 
-        let refused = entry.vote.is_some_and(|(vote, ..)| vote != VoteKind::Yes);
+        let refused = entry.vote.is_some_and(|vote| vote.kind != VoteKind::Yes);
         if refused || (entry.resolving && entry.vote.is_none()) {
             cx.effects.timer(Timer::ParticipantDrop);
             // Nothing known is held any more. If the message is repeated, it is proposed again, and the ledger
@@ -258,13 +269,13 @@ impl ServingParticipant {
         }
 
         let later = entry.since + Span(interval.0 * ACTIVE_COORDINATOR_FACTOR);
-        if cx.now < later && cx.shared.leaders.is_active_leader(key.1.home, entry.node, interval, cx.now) {
+        if cx.now < later && cx.shared.leaders.is_active_leader(home, entry.node, interval, cx.now) {
             return self.set_timer(key, later);
         }
         cx.effects.timer(Timer::ParticipantInquire);
         // The proposal had no output for a long time, so propose the next copy of the decision again.
         entry.resolving = false;
-        let node = cx.shared.leaders.inquire_at(key.1.home, entry.inquiries, entry.since);
+        let node = cx.shared.leaders.inquire_at(home, entry.inquiries, entry.since);
         planted!(Bug::NeverAsks => return self.set_timer(key, cx.now + cx.shared.inquire_after), else {});
         let due = cx.now + Span(interval.0 << entry.inquiries.min(DOUBLINGS));
         entry.inquiries = entry.inquiries.saturating_add(1);
@@ -331,7 +342,7 @@ impl ServingRole for ServingParticipant {
                     self.insert(key, OpenAttempt::new(None, cx));
                 }
                 let Some(entry) = self.attempts.get_mut(&key) else { return };
-                entry.vote = Some((vote, counter, at));
+                entry.vote = Some(OwnVote { kind: vote, counter, at });
                 entry.has_values = !values.is_empty();
                 let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, counter, at, values };
                 cx.send(attempt.home, entry.node, TxnMessage::Vote(vote));
@@ -437,7 +448,7 @@ impl ServingRole for ServingParticipant {
             let state = match (&entry.vote, entry.resolving) {
                 (_, true) => "is being resolved".to_owned(),
                 (None, _) => "no vote yet".to_owned(),
-                (Some((vote, ..)), _) => format!("has voted {vote:?}"),
+                (Some(vote), _) => format!("has voted {:?}", vote.kind),
             };
             format!("{} of {}: {state}", label(*txn, *attempt), attempt.home)
         };
@@ -454,26 +465,17 @@ impl ServingRole for ServingParticipant {
 impl OpenAttempt {
     fn new(node: Option<NodeId>, cx: &Context<'_>) -> OpenAttempt {
         let due = cx.now + cx.shared.inquire_after;
-        OpenAttempt {
-            node,
-            vote: None,
-            has_values: false,
-            resolving: false,
-            inquiries: 0,
-            awaited: None,
-            since: cx.now,
-            due,
-        }
+        OpenAttempt { node, since: cx.now, due, ..OpenAttempt::default() }
     }
 
     // Sends the vote, if there is one and it contains no values, which are not stored.
     fn send_vote(&self, (txn, attempt): AttemptKey, cx: &mut Context<'_>) {
         if !self.has_values
-            && let Some((vote, counter, at)) = self.vote
+            && let Some(OwnVote { kind, counter, at }) = self.vote
         {
             let group = cx.shared.me.group;
             let values = Vec::new();
-            let vote = Vote { txn, attempt, group, vote, counter, at, values };
+            let vote = Vote { txn, attempt, group, vote: kind, counter, at, values };
             cx.send(attempt.home, self.node, TxnMessage::Vote(vote));
         }
     }

@@ -6,13 +6,13 @@ use drachma_protocol::message::command::Resolve;
 use drachma_protocol::message::txn::{Resolved, TxnMessage, VoteKind};
 use drachma_protocol::time::Moment;
 
-use super::{AttemptKey, OpenAttempt};
+use super::{AttemptKey, OpenAttempt, OwnVote};
 use crate::two_phase_commit::role::Context;
 
 impl OpenAttempt {
     /// Votes yes on an attempt whose `Prepare` is not applied.
     pub(super) fn voted(mut self, key: AttemptKey, age: Age, cx: &mut Context<'_>) -> OpenAttempt {
-        self.vote = Some((VoteKind::Yes, age.counter, Moment::default()));
+        self.vote = Some(OwnVote { kind: VoteKind::Yes, counter: age.counter, at: Moment::default() });
         self.send_vote(key, cx);
         self
     }

@@ -140,7 +140,6 @@ impl Membership {
         next
     }
 
-    /// The node of a member.
     pub(crate) fn node(&self, replica: ReplicaId) -> Option<NodeId> {
         match self.known() {
             Some(_) => self.voters().find(|member| member.replica == replica).map(|member| member.node),
@@ -175,7 +174,6 @@ impl Membership {
         }
     }
 
-    /// Whether all members are counted.
     pub(crate) fn includes_all(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         match self.known() {
             Some(_) => self.voters().all(|member| counts(member.replica)),

@@ -82,7 +82,7 @@
 //!
 //! A leader steps down, and announces it, when it has not heard from a majority for an election timeout, or when its
 //! own disk has not finished a write for that long while the others' disks have. Its own pauses do not count. To
-//! transfer leadership, a leader sends [`StartElection`] to its successor, which then skips the pre-vote but never
+//! hand over, a leader sends [`StartElection`] to its successor, which then skips the pre-vote but never
 //! phase 1.
 //!
 //! # Uncertain logs
@@ -98,7 +98,7 @@
 //!
 //! A wiped replica does not vote. Promises contain the replica's *incarnation*, a random number drawn when it is
 //! created, and the group's first entry records which incarnations belong to it. The first leader therefore needs a
-//! promise from every replica, unless bootstrapping has [fixed them](LeaderConfig::first_members). A replica also
+//! promise from every replica, unless bootstrapping has [fixed them](crate::bootstrap::first_members). A replica also
 //! accepts and acknowledges nothing under a ballot that it has not promised itself. So a replica that is wiped under a
 //! running leader has no promise for its ballot, reports this, and no longer counts.
 //!
@@ -156,17 +156,22 @@
 //!
 //! # Format versions
 //!
-//! The members include the group's [format version](drachma_protocol::format), so finalizing an upgrade is a change of members in
-//! which all stay. It is proposed alone, and every later entry has the new version. `leader/leading/upgrade.rs` decides
-//! when. A replica that does not know a version refuses its entries, as if they were lost, which is always safe.
+//! The members include the group's [format version](drachma_protocol::format), so finalizing an upgrade is a change of
+//! members in which all stay. It is proposed alone, and every later entry has the new version.
+//! `leader/leading/upgrade.rs` decides when. A replica that does not know a version refuses its entries, as if they
+//! were lost, which is always safe.
 //!
 //! # Limitations
 //!
 //! - Messages between the leader and the replica of one node go through memory, in order and without loss. The code
 //!   would tolerate loss, as it does between nodes.
 //!
-//! Read on: [`replica`] for the acceptor and learner, [`leader`] for elections, batching and the pipeline.
+//! Read on: [`replica`] for the acceptor and learner, [`leader`] for elections, batching and the pipeline. This
+//! folder only has the code that both of them use.
 //!
+//! [`replica`]: crate::replica
+//! [`leader`]: crate::leader
+//! [`Replica`]: crate::replica::Replica
 //! [`Prepare`]: drachma_protocol::message::paxos::Prepare
 //! [`Promise`]: drachma_protocol::message::paxos::Promise
 //! [`Promise::maybe_truncated`]: drachma_protocol::message::paxos::Promise::maybe_truncated

@@ -27,11 +27,23 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{Ballot, ReplicaId, Slot};
 use drachma_protocol::log::record::RememberedAck;
+use drachma_protocol::message::paxos::Promise;
 use drachma_protocol::model::{Members, REPLICAS_LIMIT};
 use drachma_protocol::planted::planted;
 
 /// The ballot under which a log was last accepted, and the greatest length at which it was accepted under that ballot.
-pub(crate) type AcceptedPosition = (Ballot, Slot);
+/// Positions are ordered by ballot first.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct AcceptedPosition {
+    pub(crate) ballot: Ballot,
+    pub(crate) length: Slot,
+}
+
+impl AcceptedPosition {
+    pub(crate) fn of(promise: &Promise) -> AcceptedPosition {
+        AcceptedPosition { ballot: promise.accepted, length: promise.reached }
+    }
+}
 
 /// The acknowledged length of each replica.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -53,7 +65,7 @@ impl PeerProgress {
         reached: AcceptedPosition,
         own: AcceptedPosition,
     ) -> bool {
-        let known = self.0.get(&replica).filter(|(ballot, _)| *ballot < promised);
+        let known = self.0.get(&replica).filter(|known| known.ballot < promised);
         planted!(Bug::OldCopyVotes => false, else known.is_some_and(|known| reached < (*known).min(own)))
     }
 
@@ -74,9 +86,10 @@ impl PeerProgress {
 
     /// The records for the log.
     pub(crate) fn rows(&self) -> Vec<RememberedAck> {
-        let row = |(replica, reached): (&ReplicaId, &AcceptedPosition)| {
-            let (ballot, length) = *reached;
-            RememberedAck { replica: *replica, ballot, length }
+        let row = |(replica, reached): (&ReplicaId, &AcceptedPosition)| RememberedAck {
+            replica: *replica,
+            ballot: reached.ballot,
+            length: reached.length,
         };
         self.0.iter().map(row).collect()
     }
@@ -84,7 +97,8 @@ impl PeerProgress {
 
 impl From<Vec<RememberedAck>> for PeerProgress {
     fn from(rows: Vec<RememberedAck>) -> PeerProgress {
-        PeerProgress(rows.into_iter().map(|row| (row.replica, (row.ballot, row.length))).collect())
+        let entry = |RememberedAck { replica, ballot, length }| (replica, AcceptedPosition { ballot, length });
+        PeerProgress(rows.into_iter().map(entry).collect())
     }
 }
 
@@ -99,26 +113,30 @@ mod tests {
         Ballot { round, replica: ReplicaId(1) }
     }
 
+    fn at(round: u64, length: u64) -> AcceptedPosition {
+        AcceptedPosition { ballot: ballot(round), length: Slot(length) }
+    }
+
     #[test]
     fn only_less_than_was_acknowledged_before_the_promise_is_suspicious() {
         let mut progress = PeerProgress::default();
         let replica = ReplicaId(2);
-        let own = (ballot(3), Slot(20));
-        progress.record(replica, (ballot(3), Slot(10)));
-        progress.record(replica, (ballot(3), Slot(9)));
+        let own = at(3, 20);
+        progress.record(replica, at(3, 10));
+        progress.record(replica, at(3, 9));
         let contradicts = |promised, reached| progress.contradicts(replica, ballot(promised), reached, own);
-        assert!(contradicts(4, (ballot(3), Slot(9))), "a shorter log");
-        assert!(contradicts(4, (ballot(2), Slot(99))), "an older ballot, however long the log");
-        assert!(!contradicts(4, (ballot(3), Slot(10))) && !contradicts(5, (ballot(4), Slot(1))));
-        assert!(!contradicts(3, (ballot(3), Slot(9))), "it may have promised before it accepted");
-        assert!(!progress.contradicts(ReplicaId(3), ballot(4), (ballot(0), Slot(0)), own), "nothing is known of it");
+        assert!(contradicts(4, at(3, 9)), "a shorter log");
+        assert!(contradicts(4, at(2, 99)), "an older ballot, however long the log");
+        assert!(!contradicts(4, at(3, 10)) && !contradicts(5, at(4, 1)));
+        assert!(!contradicts(3, at(3, 9)), "it may have promised before it accepted");
+        assert!(!progress.contradicts(ReplicaId(3), ballot(4), at(0, 0), own), "nothing is known of it");
     }
 
     #[test]
     fn replaced_replicas_are_forgotten_and_newer_ones_kept() {
         let mut progress = PeerProgress::default();
         for replica in 1..=5 {
-            progress.record(ReplicaId(replica), (ballot(3), Slot(10)));
+            progress.record(ReplicaId(replica), at(3, 10));
         }
         let member = |replica| Member { replica: ReplicaId(replica), node: NodeId(1), incarnation: Incarnation(1) };
         progress.retain_members(&Members {
@@ -133,9 +151,9 @@ mod tests {
     #[test]
     fn a_replica_that_has_as_much_as_this_one_is_never_suspected() {
         let mut progress = PeerProgress::default();
-        progress.record(ReplicaId(2), (ballot(u64::MAX - 1), Slot(u64::MAX)));
+        progress.record(ReplicaId(2), at(u64::MAX - 1, u64::MAX));
         let last = ballot(u64::MAX);
-        assert!(!progress.contradicts(ReplicaId(2), last, (ballot(3), Slot(10)), (ballot(3), Slot(10))));
-        assert!(progress.contradicts(ReplicaId(2), last, (ballot(3), Slot(9)), (ballot(3), Slot(10))));
+        assert!(!progress.contradicts(ReplicaId(2), last, at(3, 10), at(3, 10)));
+        assert!(progress.contradicts(ReplicaId(2), last, at(3, 9), at(3, 10)));
     }
 }

@@ -153,7 +153,6 @@ impl LogWindow {
         assert!(self.bytes == 0 || !self.entries.is_empty(), "only entries have a size");
     }
 
-    /// The size of the entries from `slot` on in bytes.
     pub(crate) fn bytes_from(&self, slot: Slot) -> usize {
         self.entries.iter().skip(slot.distance_from(self.start)).map(Bytes::len).sum()
     }

@@ -32,7 +32,6 @@ const WAITS_LIMIT: usize = 256;
 pub struct DriverOutput {
     /// Apply these to the catalog before the next [`EventDriver::run`].
     pub advances: Vec<EventAdvance>,
-    /// Send these.
     pub calls: Vec<OutgoingCall>,
 }
 
@@ -52,7 +51,6 @@ pub struct EventDriver {
     shards: ShardMap,
     routes: Routes,
     progress: BTreeMap<u64, EventProgress>,
-    /// The number of the last request.
     last_request: u64,
     last_run: Time,
 }
@@ -69,17 +67,14 @@ impl EventDriver {
         driver
     }
 
-    /// The cluster map.
     pub fn map(&self) -> &ClusterMap {
         &self.map
     }
 
-    /// The owners of all shards.
     pub fn shards(&self) -> &ShardMap {
         &self.shards
     }
 
-    /// Takes in a newer cluster map.
     pub fn on_map(&mut self, map: Arc<ClusterMap>) {
         self.shards.learn(map.owners.iter().copied());
         for fact in &map.groups {

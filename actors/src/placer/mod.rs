@@ -14,7 +14,8 @@
 //!
 //! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have
 //! no code for it, and no client request depends on it. [`next_steps`] makes all decisions, and an [`EventDriver`]
-//! turns them into calls. The [`balancer`](crate::placer::balancer) submits events of its own.
+//! turns them into calls. The [`balancer`] submits events of its own, and [`plan`] computes the moves that operators
+//! submit.
 //!
 //! # Why it is safe
 //!
@@ -50,8 +51,8 @@ use std::sync::Arc;
 pub use driver::{DriverOutput, EventDriver, detail, summary};
 pub use reports::{OutgoingCall, RequestState, RequestTracker, StepRequest};
 pub use steps::{
-    ClusterView, DiskVeto, GoalRefusal, NextSteps, cancel_reason, check_members, check_members_zones, members_order,
-    members_refusal, next_steps, skip_reason,
+    ClusterView, DiskVeto, GoalRefusal, NextSteps, StepStatus, cancel_reason, check_members, check_members_zones,
+    members_order, members_refusal, next_steps, skip_reason,
 };
 
 use drachma_ledger::catalog::Catalog;
@@ -76,9 +77,9 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span, Time};
 use drachma_protocol::wire::codec::Nothing;
 
-use crate::placer::balancer::assess;
 use crate::role::local::{CatalogApplied, Follow};
 use crate::role::{Effects, Event, Input, LocalMessage, Message, Role, RoleSummary};
+use balancer::assess;
 use policies::{Policies, balancer_input};
 
 /// Maximum number of operators' orders that wait for the log. Each may have 2 MiB.
@@ -94,8 +95,9 @@ pub struct Placer {
     rng: Rng,
     /// The applied catalog, as of this node's last leadership.
     catalog: Arc<Catalog>,
-    /// The group's date, and the local time at which it was observed.
-    clock: (Date, Time),
+    /// The group's date at the local time `observed_at`.
+    observed_date: Date,
+    observed_at: Time,
     follow: Follow,
     serving: Option<Box<ServingPlacer>>,
 }
@@ -139,13 +141,13 @@ impl Placer {
             initial_shards,
             rng: Rng::new(seed),
             catalog: Arc::default(),
-            clock: (Date(0), Time(0)),
+            observed_date: Date(0),
+            observed_at: Time(0),
             follow: Follow { leader: None, no_quorum: false },
             serving: None,
         }
     }
 
-    /// A readable summary of its state.
     pub fn summary(&self) -> RoleSummary {
         let Some(serving) = &self.serving else { return vec![("phase", "its node does not lead".to_owned())] };
         let rows = self.catalog.open().map(|event| serving.driver.summary(event));
@@ -159,9 +161,8 @@ impl Placer {
         self.serving.as_ref()?.policies.observer.disk(node)
     }
 
-    /// The group's date.
     fn date(&self, now: Time) -> Date {
-        self.clock.0 + now.since(self.clock.1)
+        self.observed_date + now.since(self.observed_at)
     }
 
     fn refusal(&self) -> Response {
@@ -206,7 +207,8 @@ impl Placer {
 
     fn on_applied(&mut self, now: Time, applied: CatalogApplied, effects: &mut Effects) {
         let before = std::mem::replace(&mut self.catalog, applied.catalog);
-        self.clock = (applied.date, now);
+        self.observed_date = applied.date;
+        self.observed_at = now;
         let Some(serving) = self.serving.as_mut().filter(|_| !applied.results.is_empty()) else { return };
         for (number, result) in applied.results {
             if let Some(origin) = serving.proposed.remove(&number).flatten() {
@@ -232,10 +234,13 @@ impl Placer {
     fn on_request(&mut self, now: Time, origin: Origin, request: Request, by: &Grant, effects: &mut Effects) {
         let date = self.date(now);
         let catalog = &self.catalog;
-        let (Call::Operator(call), true) = (request.call, request.group == self.me.group) else {
-            return effects.reply(origin, Response::refused(RefusalReason::Malformed));
+        let call = match request.call {
+            Call::Operator(call) if request.group == self.me.group => call,
+            _ => return effects.reply(origin, Response::refused(RefusalReason::Malformed)),
         };
-        let Some(serving) = &mut self.serving else { return effects.reply(origin, self.refusal()) };
+        let Some(serving) = &mut self.serving else {
+            return effects.reply(origin, self.refusal());
+        };
         let author = EventAuthor::User(by.user().cloned());
         let answer = match call {
             OperatorCall::Catalog(call) => {
@@ -245,12 +250,8 @@ impl Placer {
             OperatorCall::SetAccess(SetAccessCall { after, text }) => {
                 let version = AccessVersion { group: self.me.group, number: after.saturating_add(1) };
                 let list = Some(AccessList { version, text }).filter(AccessList::is_valid);
-                return on_order(
-                    serving,
-                    origin,
-                    list.map(|list| CatalogCommand::Access((list.into(), author))),
-                    effects,
-                );
+                let command = list.map(|list| CatalogCommand::Access((list.into(), author)));
+                return on_order(serving, origin, command, effects);
             }
             OperatorCall::Events(call) => {
                 let mut events: Vec<_> =
@@ -265,14 +266,14 @@ impl Placer {
             OperatorCall::Placement(call) => {
                 let all = &catalog.configurations;
                 let newest = catalog.configurations.newest().number;
-                let input = balancer_input((now, date), catalog, serving.driver.map(), serving.driver.shards());
+                let input = balancer_input(now, date, catalog, serving.driver.map(), serving.driver.shards());
                 OperatorAnswer::Placement(Box::new(PlacementPage {
                     policy: catalog.policy,
                     marks: catalog.marks.iter().map(|(node, mark)| (*node, *mark)).collect(),
                     oldest: all.oldest(),
                     newest,
                     configuration: all.get(call.number.unwrap_or(newest)),
-                    status: assess(&serving.policies.observer, &input).0,
+                    status: assess(&serving.policies.observer, &input).status,
                 }))
             }
             _ => return effects.reply(origin, Response::refused(RefusalReason::Malformed)),
@@ -285,7 +286,7 @@ impl Placer {
         let Some(ServingPlacer { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
         match answer.response {
             Response::Operator(OperatorAnswer::Load(report)) => {
-                let input = balancer_input((now, date), &self.catalog, driver.map(), driver.shards());
+                let input = balancer_input(now, date, &self.catalog, driver.map(), driver.shards());
                 policies.on_report(from.node, answer.number, &report, &input);
             }
             response => driver.on_response(now, from.node, answer.number, response),
@@ -307,7 +308,7 @@ impl Placer {
         }
 
         let shards = serving.driver.shards().clone();
-        let input = balancer_input((now, date), &self.catalog, &self.map, &shards);
+        let input = balancer_input(now, date, &self.catalog, &self.map, &shards);
         // An order on its way to the log may be an event, or may switch the policies off.
         let (polls, event) = serving.policies.run(&input, serving.proposed.is_empty());
         for call in polls {
@@ -328,10 +329,8 @@ impl Placer {
         }
 
         if let Some(request) = event {
-            serving.propose(
-                CatalogCommand::Order((CatalogOrder::Submit(request.into()), EventAuthor::Placer(Nothing {}))),
-                None,
-            );
+            let order = CatalogOrder::Submit(request.into());
+            serving.propose(CatalogCommand::Order((order, EventAuthor::Placer(Nothing {}))), None);
         }
         if !serving.proposals.is_empty() {
             effects.send_local(RoleKind::Leader, LocalMessage::Propose(std::mem::take(&mut serving.proposals)));

@@ -1,4 +1,4 @@
-//! Connects the [`balancer`](crate::placer::balancer) to the placer: polls the nodes, turns proposals into events, and vetoes
+//! Connects the [`balancer`](super::balancer) to the placer: polls the nodes, turns proposals into events, and vetoes
 //! copies.
 
 use std::cell::RefCell;
@@ -18,23 +18,24 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Time};
 
+use super::balancer::{BalancerAction, BalancerInput, BalancerProposal, LoadObserver, assess};
 use super::reports::OutgoingCall;
-use crate::placer::balancer::{BalancerAction, BalancerInput, BalancerProposal, LoadObserver, assess};
+use super::steps::StepStatus;
 
 /// The number of ended events among which an unfinished repair is looked for.
 const RECENT_EVENTS: usize = 32;
 
 /// The policies' view of a catalog and the maps.
 pub(super) fn balancer_input<'a>(
-    (now, date): (Time, Date),
+    now: Time,
+    date: Date,
     catalog: &'a Catalog,
     map: &'a ClusterMap,
     shards: &'a ShardMap,
 ) -> BalancerInput<'a> {
     let marked = |wanted| catalog.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| *node).collect();
-    let is_paused = |event: &ClusterEvent| event.state == EventState::Paused;
-    let replaced =
-        catalog.open().flat_map(|event| replacements(event).map(|(old, _)| (old, is_paused(event)))).collect();
+
+    let replaced = catalog.open().flat_map(|event| replacements(event).map(|(old, _)| (old, event.state))).collect();
     let ended = catalog.ended().rev().take(RECENT_EVENTS).filter(|event| event.state != EventState::Done);
     let unfinished = ended.flat_map(|event| replacements(event).filter_map(|(old, new)| Some((old, new?)))).collect();
     BalancerInput {
@@ -45,7 +46,7 @@ pub(super) fn balancer_input<'a>(
         shards,
         spares: marked(NodeMarker::Spare),
         maintenance: marked(NodeMarker::Maintenance),
-        rests: catalog.configurations.cooldowns(),
+        cooldowns: catalog.configurations.cooldowns(),
         leader_moves: &catalog.leader_moves,
         has_events: catalog.open().next().is_some(),
         replaced,
@@ -99,7 +100,7 @@ impl Policies {
         // Poll before assessing, because that discards the stale observations of a stalled placer.
         let asked = self.observer.poll(input);
         let is_complete = self.awaited.take_if(|awaited| may_submit && (is_due || awaited.is_empty())).is_some();
-        let proposal = is_complete.then(|| assess(&self.observer, input).1).flatten();
+        let proposal = is_complete.then(|| assess(&self.observer, input).proposal).flatten();
         if is_due {
             self.awaited = Some(asked.iter().copied().collect());
         }
@@ -113,9 +114,10 @@ impl Policies {
     pub(super) fn veto<'a>(
         &'a self,
         input: &'a BalancerInput<'_>,
-    ) -> impl Fn(&ClusterEvent, &Goal, bool) -> Option<String> + 'a {
+    ) -> impl Fn(&ClusterEvent, &Goal, StepStatus) -> Option<String> + 'a {
         let arriving = RefCell::new(BTreeMap::new());
-        move |event, goal, is_running| {
+        move |event, goal, status| {
+            let is_running = status == StepStatus::Running;
             let observer = &self.observer;
             let nodes = receivers(goal, is_running, input);
             if event.request.force || nodes.is_empty() {

@@ -21,24 +21,20 @@ pub struct StepRequest {
     pub node: Option<NodeId>,
     /// The group; [`GroupId::NONE`] for the node itself.
     pub group: GroupId,
-    /// The request.
     pub call: OperatorCall,
 }
 
 /// A request to send. Its response goes to [`EventDriver::on_response`](super::EventDriver::on_response).
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutgoingCall {
-    /// The receiver.
     pub node: NodeId,
     /// The group; [`GroupId::NONE`] for the node itself.
     pub group: GroupId,
     /// Identifies the request. Repetitions have the same number.
     pub number: u64,
-    /// The request.
     pub call: OperatorCall,
 }
 
-/// The state of a [`StepRequest`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum RequestState {
     /// Its first call is on its way.
@@ -76,7 +72,6 @@ pub struct RequestTracker {
 }
 
 impl RequestTracker {
-    /// The state of a request.
     pub fn get(&self, request: &StepRequest) -> &RequestState {
         self.entries.iter().find(|entry| entry.request == *request).map_or(&RequestState::Pending, |entry| &entry.state)
     }
@@ -106,7 +101,6 @@ impl RequestTracker {
         }
     }
 
-    /// Notes the calls that have timed out.
     pub(super) fn time_out(&mut self, now: Time, routes: &mut Routes) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let Some(node) = entry.awaited.take() else { continue };
@@ -117,7 +111,6 @@ impl RequestTracker {
         }
     }
 
-    /// Appends the calls that are due to `calls`.
     pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<OutgoingCall>) {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let StepRequest { node, group, call } = &entry.request;
@@ -132,7 +125,6 @@ impl RequestTracker {
         }
     }
 
-    /// The request with this number.
     pub(super) fn request(&self, number: u64) -> Option<&StepRequest> {
         self.entries.iter().find(|entry| entry.number == number).map(|entry| &entry.request)
     }
@@ -149,18 +141,23 @@ impl RequestTracker {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
         let group = entry.request.group;
         let is_for_leader = entry.request.node.is_none();
-        let (new_state, (leader, no_quorum)) = match response {
+        // What a node that does not serve says about its group.
+        let mut leader = None;
+        let mut no_quorum = false;
+        let new_state = match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
-                (RequestState::Silent, (status.leader, status.no_quorum))
+                leader = status.leader;
+                no_quorum = status.no_quorum;
+                RequestState::Silent
             }
-            Response::Operator(answer) => (RequestState::Answer(answer), (None, false)),
-            Response::Refused(refused) if refused.why == RefusalReason::Malformed => {
-                (RequestState::Rejected, (None, false))
-            }
+            Response::Operator(answer) => RequestState::Answer(answer),
+            Response::Refused(refused) if refused.why == RefusalReason::Malformed => RequestState::Rejected,
             Response::Refused(refused) => {
-                (RequestState::Silent, (refused.leader, refused.why == RefusalReason::NoQuorum))
+                leader = refused.leader;
+                no_quorum = refused.why == RefusalReason::NoQuorum;
+                RequestState::Silent
             }
-            _ => (RequestState::Silent, (None, false)),
+            _ => RequestState::Silent,
         };
         let is_miss = new_state == RequestState::Silent;
         // A late refusal says nothing about the node that is being asked now.

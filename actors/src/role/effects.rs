@@ -24,22 +24,18 @@ use crate::role::{LocalMessage, Message};
 pub enum Effect {
     /// Send a message to another role, on this node or another. Messages between nodes may be lost.
     Send {
-        /// The receiver.
         to: Address,
-        /// The message.
         message: Message,
     },
     /// Append records to the log, in this order. Completed by [`Persisted`](super::Input::Persisted).
     Persist {
         /// Identifies the effect; grows with each one.
         token: PersistToken,
-        /// The records.
         records: Vec<WalRecord>,
     },
     /// Read the entries in `[from, until)` from the log, as many as fit `bytes`, but at least one. Completed by
     /// [`Fetched`](super::Input::Fetched), in the order of the requests. Sees everything persisted before.
     Fetch {
-        /// The first position.
         from: Slot,
         /// The position after the last entry.
         until: Slot,
@@ -52,20 +48,15 @@ pub enum Effect {
     /// Read a piece of a durable snapshot. Completed by [`SnapshotRead`](super::Input::SnapshotRead), in the order of
     /// the requests.
     ReadSnapshot {
-        /// The snapshot's slot.
         slot: Slot,
-        /// The offset of the piece.
         offset: u64,
     },
     /// Run a task on the ledger's history in the background: flush, merge or read. Completed by
     /// [`TaskDone`](super::Input::TaskDone). Tasks of the same [priority](StorageTask::priority) run in the order of
     /// the requests. One that [decodes](drachma_ledger::lsm::TaskPriority::Decode) needs no completion.
     RunTask(StorageTask),
-    /// Respond to a client.
     Reply {
-        /// The destination.
         to: Origin,
-        /// The response.
         response: Response,
     },
     /// The role has learned of moves: merge these owners into the node's cluster map, and announce the new ones.
@@ -96,7 +87,6 @@ impl Effects {
         Effects { me, queue: VecDeque::new() }
     }
 
-    /// Sends a message to another role.
     pub fn send(&mut self, to: Address, message: Message) {
         self.queue.push_back(Effect::Send { to, message });
     }
@@ -116,7 +106,6 @@ impl Effects {
         self.send(to, Message::Txn(message));
     }
 
-    /// Responds to a client.
     pub fn reply(&mut self, to: Origin, response: Response) {
         self.queue.push_back(Effect::Reply { to, response });
     }
@@ -126,7 +115,6 @@ impl Effects {
         self.queue.push_back(Effect::Trace(Trace::Event { event, detail: detail(), notable: false }));
     }
 
-    /// Reports that a timer has fired.
     pub fn timer(&mut self, timer: Timer) {
         self.queue.push_back(Effect::Trace(Trace::Timer(timer)));
     }
@@ -136,17 +124,14 @@ impl Effects {
         self.queue.push_back(Effect::Trace(Trace::Event { event, detail, notable: true }));
     }
 
-    /// Adds any other effect.
     pub fn push(&mut self, effect: Effect) {
         self.queue.push_back(effect);
     }
 
-    /// Removes and returns the next effect.
     pub fn pop(&mut self) -> Option<Effect> {
         self.queue.pop_front()
     }
 
-    /// Whether there are no effects.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }

@@ -10,13 +10,11 @@ macro_rules! named {
     ($(#[$doc:meta])* $type:ident { $($variant:ident = $name:literal,)+ }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-        #[allow(missing_docs, reason = "the names say it")]
         pub enum $type {
             $($variant,)+
         }
 
         impl $type {
-            /// Every variant.
             pub const ALL: &'static [$type] = &[$($type::$variant,)+];
 
             /// Its name in logs and statistics.
@@ -36,21 +34,16 @@ macro_rules! named {
 /// A report of a role. Has no consequences.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Trace {
-    /// An event has occurred.
     Event {
-        /// The event.
         event: Event,
-        /// A readable description.
         detail: String,
         /// Whether operators should see it in normal operation.
         notable: bool,
     },
-    /// A timer has fired.
     Timer(Timer),
 }
 
 impl Trace {
-    /// The name of the event or timer.
     pub fn name(&self) -> &'static str {
         match self {
             Trace::Event { event, .. } => event.name(),
@@ -68,7 +61,6 @@ impl Trace {
 }
 
 named!(
-/// Events in the roles.
 Event {
     Admit = "admit",
     Admitted = "admitted",
@@ -151,7 +143,6 @@ Event {
 });
 
 named!(
-/// The timers of the roles.
 Timer {
     CoordinatorDeadline = "coordinator/deadline",
     CoordinatorForget = "coordinator/forget",

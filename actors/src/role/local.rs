@@ -9,6 +9,7 @@ use drachma_ledger::output::{ClientOutput, CoordinatedTxn, InDoubt, PreparedBund
 use drachma_protocol::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use drachma_protocol::log::lineage::Lineage;
 use drachma_protocol::log::record::RememberedAck;
+use drachma_protocol::message::client::{RefusalReason, Refused};
 use drachma_protocol::message::command::{BundleEnd, Command};
 use drachma_protocol::message::cut::CutCall;
 use drachma_protocol::message::memory::Pressure;
@@ -82,7 +83,6 @@ macro_rules! kinds {
             /// Every variant's name.
             pub const KINDS: &'static [&'static str] = &[$(stringify!($variant)),+];
 
-            /// The variant's name.
             pub fn kind(&self) -> &'static str {
                 match self { $(LocalMessage::$variant(_) => stringify!($variant)),+ }
             }
@@ -116,40 +116,31 @@ kinds!(
     Closings
 );
 
-/// A heartbeat has arrived.
 #[derive(Clone, Debug)]
 pub struct HeartbeatSeen {
-    /// The leader's ballot.
     pub ballot: Ballot,
-    /// The leader's node.
     pub node: NodeId,
     /// The order in which replicas should campaign if the leader fails.
     pub succession: Vec<ReplicaId>,
 }
 
-/// The members of the group.
 #[derive(Clone, Debug)]
 pub struct MembersApplied {
     /// The members, according to the applied entries.
     pub members: Members,
     /// The ballot of the last leader whose first entry is applied.
     pub leader: Ballot,
-    /// The applied length.
     pub applied: Slot,
 }
 
 /// The first entry of this node's own ballot is applied.
 #[derive(Clone, Debug)]
 pub struct Serve {
-    /// The ballot.
     pub ballot: Ballot,
-    /// The group's log time.
     pub time: LogTime,
-    /// The group's date.
     pub date: Date,
-    /// The group's format version.
     pub format_version: u8,
-    /// The group's age counter.
+    /// The group's counter for the ages of transactions, which decide conflicts by wait-die.
     pub counter: u64,
     /// The shard map according to the log: exact for the shards of this group.
     pub map: ShardMap,
@@ -170,13 +161,11 @@ pub struct Serve {
 pub struct CatalogApplied {
     /// The catalog, according to the applied entries.
     pub catalog: Arc<Catalog>,
-    /// The group's date.
     pub date: Date,
     /// The results of the commands applied since the last such message, by their numbers.
     pub results: Vec<(u64, CatalogResult)>,
 }
 
-/// This node does not lead.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Follow {
     /// The node that may lead.
@@ -185,42 +174,42 @@ pub struct Follow {
     pub no_quorum: bool,
 }
 
+impl Follow {
+    /// The response to a request that needs the leader.
+    pub(crate) fn refusal(&self) -> Refused {
+        let why = if self.no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
+        Refused { why, leader: self.leader, after: Span(0) }
+    }
+}
+
 /// A read of one account that waits for its response.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadTicket {
-    /// The destination of the response.
     pub origin: Origin,
-    /// The account.
     pub account: AccountId,
     /// How long it may wait.
     pub deadline: Span,
-    /// The user, and its rights.
     pub by: Grant,
 }
 
 /// A read of several keys and accounts that waits for its response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct QueryTicket {
-    /// The destination of the response.
     pub origin: Origin,
-    /// The reads.
     pub operations: Arc<[Operation]>,
     /// How long it may wait.
     pub deadline: Span,
-    /// The user, and its rights.
     pub by: Grant,
 }
 
 /// A question about a cut that waits for its answer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CutTicket {
-    /// The destination of the response.
     pub origin: Origin,
     /// The question, and how long it may wait.
     pub call: CutCall,
     /// The date of the leader's next entry when the question arrived. An idle group's own date is older.
     pub today: Date,
-    /// The user, and its rights.
     pub by: Grant,
 }
 
@@ -236,7 +225,6 @@ pub enum PendingRead {
 }
 
 impl PendingRead {
-    /// The user, and its rights.
     pub fn by(&self) -> &Grant {
         match self {
             PendingRead::Account(ticket) => &ticket.by,
@@ -254,7 +242,6 @@ impl PendingRead {
         }
     }
 
-    /// The destination of the response.
     pub fn origin(&self) -> Origin {
         match self {
             PendingRead::Account(ticket) => ticket.origin,
@@ -269,23 +256,18 @@ impl PendingRead {
 pub struct ConfirmedReads {
     /// The chosen length when the last of them arrived: they must wait until it is applied.
     pub at: Slot,
-    /// The reads.
     pub reads: Vec<PendingRead>,
 }
 
 /// The size in bytes from which a serving replica tells its leader when it has applied an entry.
 pub const LARGE_ENTRY: usize = 16 * 1024;
 
-/// The progress of a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ApplyProgress {
-    /// The applied length.
     pub applied: Slot,
-    /// The chosen length.
     pub chosen: Slot,
     /// The ballot of the last leader whose first entry is applied.
     pub leader: Ballot,
-    /// The group's log time.
     pub time: LogTime,
     /// The log time at which the next waiting operation expires. Log time only advances with entries, so the leader
     /// must propose one then.

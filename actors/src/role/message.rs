@@ -8,7 +8,6 @@ use drachma_protocol::message::{PaxosMessage, TxnMessage};
 
 use super::LocalMessage;
 
-/// A message between roles.
 #[derive(Clone, Debug)]
 pub enum Message {
     /// Within a group.

@@ -17,9 +17,9 @@
 //!
 //! In particular, a role must expect these:
 //!
-//! - Coordinator and participant [may lag](drachma_protocol::message::address::RoleKind::may_lag) behind the others for any time,
-//!   or keep running while those stand still. A proposal may then reach a *later* leadership of the same node. That is
-//!   harmless, because each command names its attempt or bundle, and with that its ballot.
+//! - Coordinator and participant [may lag](drachma_protocol::message::address::RoleKind::may_lag) behind the others for
+//!   any time, or keep running while those stand still. A proposal may then reach a *later* leadership of the same
+//!   node. That is harmless, because each command names its attempt or bundle, and with that its ballot.
 //! - A step's responses, and its messages to other groups and nodes, may arrive before or after those to its own group.
 //! - Each thread has its own connections, so roles may disagree about [`Input::Link`].
 //! - Messages between nodes may be lost, repeated and reordered. Those of one role to another usually keep their order,
@@ -90,7 +90,6 @@ impl FreeSpace {
     }
 }
 
-/// The memory of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MemoryState {
     /// Whether it uses four fifths of its budget.
@@ -101,21 +100,12 @@ pub struct MemoryState {
     pub backlog: u64,
 }
 
-/// An input of a role.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A message from another role. The shell guarantees that the sender's node is correct.
-    Message {
-        /// The sender.
-        from: Address,
-        /// The message.
-        message: Message,
-    },
-    /// A request from a client.
+    Message { from: Address, message: Message },
     Request {
-        /// The destination of the response.
         origin: Origin,
-        /// The request.
         request: Request,
         /// The user of the connection. The shell guarantees that it has the
         /// [permission](drachma_protocol::message::client::Call::permission) for the call.
@@ -131,24 +121,14 @@ pub enum Input {
         entries: Vec<Bytes>,
     },
     /// The snapshot of [`Effect::Snapshot`] is durable.
-    Snapshotted {
-        /// The snapshot's slot.
-        slot: Slot,
-        /// The size in bytes.
-        bytes: u64,
-    },
+    Snapshotted { slot: Slot, bytes: u64 },
     /// The snapshot of [`Effect::Snapshot`] was not written, because some of its rows could not be read.
     SnapshotAbandoned,
     /// The file of the history with this number is damaged or missing. It may have been replaced meanwhile.
-    HistoryDamaged {
-        /// The file's number.
-        file: u64,
-    },
+    HistoryDamaged { file: u64 },
     /// The result of [`Effect::ReadSnapshot`].
     SnapshotRead {
-        /// The snapshot's slot.
         slot: Slot,
-        /// The offset of the piece.
         offset: u64,
         /// `None` if there is no such snapshot, no piece begins there, or it is damaged.
         piece: Option<Bytes>,
@@ -164,7 +144,6 @@ pub enum Input {
     LogDamaged(LogDamage),
     /// The connection to a node was made or lost.
     Link {
-        /// The node.
         node: NodeId,
         /// Whether the node is reachable now.
         up: bool,

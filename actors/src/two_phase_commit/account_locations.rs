@@ -3,7 +3,8 @@
 //!
 //! The map only says how many moved accounts a shard hosts. When the generation of such a shard rises, the coordinator
 //! asks the nodes of its owner in turn, until one has the list. It does so whether or not it leads: its node answers
-//! clients, and it may lead soon. If no account has moved, nothing is sent.
+//! clients, and it may lead soon. So this is part of [`GroupRole`](super::role::GroupRole), which outlives a
+//! leadership. If no account has moved, nothing is sent.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,6 @@ pub(crate) struct AccountLocations {
     missing: BTreeMap<GroupId, MissingLists>,
 }
 
-/// The missing lists of one group.
 #[derive(Clone, Debug)]
 struct MissingLists {
     /// The next ones to ask for.
@@ -42,7 +42,7 @@ struct MissingLists {
 impl AccountLocations {
     /// When the next request is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.missing.values().map(|lacking| lacking.due).min()
+        self.missing.values().map(|missing| missing.due).min()
     }
 }
 
@@ -70,7 +70,6 @@ impl Context<'_> {
         }
     }
 
-    /// Sends the requests that are due.
     pub(crate) fn request_locations(&mut self) {
         let now = self.now;
         let mut due = Vec::new();

@@ -15,7 +15,6 @@ pub(crate) struct PendingBundleEnds {
 }
 
 impl PendingBundleEnds {
-    /// Adds an end.
     pub(crate) fn push(&mut self, end: BundleEnd, now: Time) {
         self.ends.push(end);
         self.due.get_or_insert(now + DELAY);
@@ -35,7 +34,6 @@ impl PendingBundleEnds {
         self.due
     }
 
-    /// Asserts its invariants.
     pub(crate) fn check(&self) {
         assert_eq!(self.ends.is_empty(), self.due.is_none(), "every end has a time at which it is proposed");
     }

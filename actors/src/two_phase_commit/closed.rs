@@ -32,7 +32,7 @@
 //!
 //! **As a home** it kept each commit, and each end of a bundle, until all participants had applied it. So whatever
 //! another group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes.
-//! This is presumed abort, rows I4 and I5 of [`recovery`](crate::coordinator::recovery).
+//! This is presumed abort: an attempt of which its home has no record counts as aborted.
 //!
 //! **As the target of a move** it kept a complete copy until it had applied the end. So a committed move has arrived,
 //! and an undecided one has no complete copy, and cannot commit. **As a source** it kept its record until the target
@@ -76,7 +76,6 @@ impl ClosedGroupReplies {
         self.0.drain(..self.0.len().min(MAX_PER_STEP)).collect()
     }
 
-    /// Whether any are left.
     pub(crate) fn has_more(&self) -> bool {
         !self.0.is_empty()
     }

@@ -50,7 +50,7 @@ struct Contact {
 const RESEND_INTERVAL: Span = Span::from_millis(5);
 /// A group that has not responded for longer counts as not responding.
 const RECENT: Span = Span::from_millis(1_000);
-/// Maximum number of doublings.
+/// How often [`RESEND_INTERVAL`] doubles.
 const DOUBLINGS: u32 = 6;
 
 impl LeaderTracker {
@@ -94,7 +94,6 @@ impl LeaderTracker {
         self.hosts.keys().all(|group| self.format_versions.get(group).is_some_and(|has| *has >= version))
     }
 
-    /// Whether a group is known to be closed.
     pub(crate) fn is_closed(&self, group: GroupId) -> bool {
         self.closed.contains(&group)
     }
@@ -182,7 +181,6 @@ impl LeaderTracker {
         self.is_closed(group) || (heard.is_some_and(|(_, at)| now.since(at) <= RECENT) && !self.unavailable(group))
     }
 
-    /// Whether this node was contacted last for the group.
     pub(crate) fn has_asked(&self, group: GroupId, node: NodeId) -> bool {
         self.contacts.get(&group).is_some_and(|contact| contact.last == Some(node))
     }
@@ -229,7 +227,6 @@ impl LeaderTracker {
         self.routes.on_link_change(node, self.paths.reaches(node));
     }
 
-    /// Whether the group seems unavailable.
     pub(crate) fn unavailable(&self, group: GroupId) -> bool {
         !self.is_closed(group) && self.routes.unavailable(group)
     }

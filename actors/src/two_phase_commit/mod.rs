@@ -1,4 +1,5 @@
-//! Two-phase commit.
+//! Two-phase commit: how groups agree on a transaction, and why this is safe. The roles have folders of their own; this
+//! one has the code that they share.
 //!
 //! # The problem
 //!
@@ -75,8 +76,8 @@
 //! was aborted. The original protocol does not force a log record for an abort, so its coordinator must know that no
 //! commit can follow. Here ballots guarantee this. A leader serves after its first entry, which contains its ballot, is
 //! applied; a `Begin` with an older ballot that is applied later has no effect. So an attempt that a
-//! serving leader has no record of, and has not begun itself, can never commit. The module `recovery` lists all cases
-//! in a table.
+//! serving leader has no record of, and has not begun itself, can never commit. `coordinator/recovery.rs` lists all
+//! cases in a table.
 //!
 //! **Exactly once.** The owner of a transaction's first account, and every other participant, keeps its id and outcome.
 //! A second request finds the outcome (`Known`), and a second `Prepare` is answered from it, on the credit side, too. A
@@ -123,9 +124,9 @@
 //! # Bundles of transactions
 //!
 //! Payments with several legs, holds and names are bundled, too, whenever their steps need no values
-//! ([`message::bundle`](drachma_protocol::message::bundle)). The home logs one bundle for all targets, each target gets only its
-//! own transactions, and one message has its yes votes. The commits follow in the next bundles, which name each
-//! transaction.
+//! ([`message::bundle`](drachma_protocol::message::bundle)). The home logs one bundle for all targets, each target gets
+//! only its own transactions, and one message has its yes votes. The commits follow in the next bundles, which name
+//! each transaction.
 //!
 //! Unlike a bundle of transfers, such a bundle is only an envelope. Applying it leaves the same records as its steps
 //! would, and the home's log decides each transaction before its client gets a response. So:
@@ -138,6 +139,10 @@
 //! - **A new leader needs no bundles.** It continues the records, and probes replace what is lost.
 //!
 //! Votes that travel together share their latest moment. A decision only has to be at least as late as its votes.
+//!
+//! [`Coordinator`]: crate::coordinator::Coordinator
+//! [`Participant`]: crate::participant::Participant
+//! [`mover`]: crate::mover
 
 pub(crate) mod account_locations;
 pub(crate) mod bundle_ends;
@@ -217,7 +222,7 @@ pub(crate) fn summarise(count: usize, lines: impl Iterator<Item = String>) -> St
     if lines.is_empty() { "none".to_owned() } else { lines.join("\n") }
 }
 
-// An attempt, as traces show it.
+/// An attempt, as traces show it.
 pub(crate) fn label(txn: TxnId, attempt: Attempt) -> String {
     format!("{txn} {}#{}", attempt.ballot, attempt.number)
 }

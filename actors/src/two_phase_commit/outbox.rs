@@ -15,7 +15,13 @@ use crate::role::local::LocalMessage;
 
 /// The pending steps for each receiver: a coordinator's prepares and decisions, or a participant's replies.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Outbox(BTreeMap<Address, (TxnBundleBuilder, TxnBundleReply)>);
+pub(crate) struct Outbox(BTreeMap<Address, Pending>);
+
+#[derive(Clone, Debug, Default)]
+struct Pending {
+    steps: TxnBundleBuilder,
+    reply: TxnBundleReply,
+}
 
 /// The message that asks a participant to propose this command.
 pub(crate) fn message_of(command: Command) -> Option<TxnMessage> {
@@ -40,13 +46,13 @@ impl Context<'_> {
             self.flush(to);
             return self.send_to(to, message_of(step).expect("it was a message"));
         };
-        while !self.shared.outbox.0.entry(to).or_default().0.push(between, &step) {
+        while !self.shared.outbox.0.entry(to).or_default().steps.push(between, &step) {
             self.flush(to);
         }
     }
 
     fn send_bundled_reply(&mut self, to: Address, message: TxnMessage) {
-        let (_, reply) = self.shared.outbox.0.entry(to).or_default();
+        let reply = &mut self.shared.outbox.0.entry(to).or_default().reply;
         if !reply.push(&message) {
             self.flush(to);
             self.send_to(to, message);
@@ -56,7 +62,7 @@ impl Context<'_> {
     }
 
     fn flush(&mut self, to: Address) {
-        if let Some((mut steps, mut reply)) = self.shared.outbox.0.remove(&to) {
+        if let Some(Pending { mut steps, mut reply }) = self.shared.outbox.0.remove(&to) {
             for message in steps.take().and_then(message_of).into_iter().chain(reply.take()) {
                 self.send_to(to, message);
             }

@@ -52,6 +52,14 @@ struct Path {
     next_round: Time,
 }
 
+/// Why a node is pinged.
+#[derive(Clone, Copy, PartialEq)]
+enum DirectLink {
+    Doubted,
+    /// The node's own messages take a relay.
+    Broken,
+}
+
 impl Paths {
     pub(crate) fn new(ping_after: Option<Span>) -> Paths {
         Paths { ping_after, ..Paths::default() }
@@ -108,7 +116,7 @@ impl Context<'_> {
             let leaders = &self.shared.leaders;
             let down: Vec<NodeId> = leaders.voters(to.group).filter(|node| leaders.paths.down.contains(node)).collect();
             for node in down {
-                self.ping(Address { node, ..to }, false);
+                self.ping(Address { node, ..to }, DirectLink::Doubted);
             }
         }
     }
@@ -119,7 +127,7 @@ impl Context<'_> {
         let Some((path, ping_after)) = paths.paths.get(&(to.group, to.node)).zip(paths.ping_after) else { return };
         let is_silent = path.unanswered.is_some_and(|since| self.now.since(since) >= ping_after);
         if is_silent || path.relay.is_some() || path.misses > 0 {
-            self.ping(to, false);
+            self.ping(to, DirectLink::Doubted);
         }
     }
 
@@ -130,12 +138,11 @@ impl Context<'_> {
         }
     }
 
-    /// Begins a round of pings, unless the last one is too recent. `is_broken`: there is evidence against the direct
-    /// link.
-    fn ping(&mut self, to: Address, is_broken: bool) {
+    /// Begins a round of pings, unless the last one is too recent.
+    fn ping(&mut self, to: Address, link: DirectLink) {
         let paths = &mut self.shared.leaders.paths;
         let Some(ping_after) = paths.ping_after else { return };
-        let is_broken = is_broken || paths.down.contains(&to.node);
+        let is_broken = link == DirectLink::Broken || paths.down.contains(&to.node);
         let path = paths.path_to(to);
         if self.now < path.next_round {
             return;
@@ -148,6 +155,7 @@ impl Context<'_> {
             path.relay = None;
             self.shared.leaders.update_reachability(to.node);
         }
+        // Every relay is tried only once the present path has failed a round, or is known to be broken.
         let relays = if misses > 0 || (is_broken && relay.is_none()) {
             self.relays(to)
         } else {
@@ -209,7 +217,7 @@ impl Context<'_> {
         if path.relay.map(|address| address.node) == relay.map(|address| address.node) {
             path.unanswered = None;
         } else if path.relay.is_none() {
-            self.ping(from, true);
+            self.ping(from, DirectLink::Broken);
         }
     }
 

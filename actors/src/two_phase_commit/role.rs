@@ -7,7 +7,7 @@ use drachma_ledger::output::TxnOutput;
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{RefusalReason, Refused, Request};
+use drachma_protocol::message::client::Request;
 use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::moves::PieceResponse;
 use drachma_protocol::message::placer::InternalAnswer;
@@ -69,7 +69,6 @@ pub(crate) struct RoleState {
     pub(crate) limits: TxnLimits,
 }
 
-/// The limits of [`TxnConfig`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TxnLimits {
     pub(crate) in_progress: usize,
@@ -166,13 +165,11 @@ pub trait ServingRole: Sized {
     fn begin(serve: Serve, cx: &mut Context<'_>) -> Self;
     /// This node no longer leads.
     fn end(&mut self, _: &Follow, _: &mut Context<'_>) {}
-    /// Handles an output of an applied entry.
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>);
     /// Handles a piece of a shard that it has asked the replica for.
     fn on_pulled(&mut self, _: PieceResponse, _: &mut Context<'_>) {}
     /// Handles the bytes that copies of shards may take on the disks of this group.
     fn on_free_space(&mut self, _: u64) {}
-    /// Handles the list of the group's unfinished closings.
     fn on_closings(&mut self, _: Vec<UnfinishedClosing>, _: &mut Context<'_>) {}
     /// Handles a node's response to a call. The role must check that it has asked that node.
     fn on_answer(&mut self, _: Address, _: &InternalAnswer, _: &mut Context<'_>) {}
@@ -193,16 +190,9 @@ pub trait ServingRole: Sized {
     fn on_turn(&mut self, cx: &mut Context<'_>);
     /// When `on_timer` must be called next.
     fn deadline(&self) -> Option<Time>;
-    /// A readable summary of its state.
     fn summary(&self) -> RoleSummary;
     /// Asserts its invariants. Takes constant time.
     fn check(&self);
-}
-
-/// The response of a role whose node does not lead.
-pub(crate) fn refused(follow: &Follow) -> Refused {
-    let why = if follow.no_quorum { RefusalReason::NoQuorum } else { RefusalReason::NotLeader };
-    Refused { why, leader: follow.leader, after: Span(0) }
 }
 
 /// Takes in the owners of shards that have moved. The coordinator passes them on to its node, which announces the new
@@ -249,7 +239,6 @@ impl<S: ServingRole> GroupRole<S> {
         GroupRole { shared, phase: RolePhase::Following(Follow { leader: None, no_quorum: false }) }
     }
 
-    /// A readable summary of its state.
     pub fn summary(&self) -> RoleSummary {
         match &self.phase {
             RolePhase::Following(_) => vec![("phase", "its node does not lead".to_owned())],

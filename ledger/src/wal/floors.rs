@@ -142,6 +142,7 @@ impl Floors {
     /// the planted bug.
     pub(super) fn on_break(&mut self, after: Option<u64>, only: Option<GroupId>) {
         self.is_complete = false;
+        let only = only.filter(|_| planted!(Bug::DamageOfOneGroup));
         for (_, group) in self.groups.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == **id)) {
             let known = || group.log.as_ref().map(GroupLog::chosen_runs).unwrap_or_default();
             let salvage = group.salvage.take().unwrap_or_else(|| ChosenEntryFinder::after_gap(known()));

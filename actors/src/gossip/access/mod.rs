@@ -79,7 +79,7 @@ struct VersionClaim {
     silence: u32,
 }
 
-/// The part of [`ClusterMapSync`](drachma_actors::gossip::ClusterMapSync) that keeps the access list up to date. Each `map`
+/// The part of [`ClusterMapSync`](super::ClusterMapSync) that keeps the access list up to date. Each `map`
 /// parameter is the node's newest map, which may not be on disk yet.
 #[derive(Clone, Debug, Default)]
 pub struct AccessListSync {
@@ -109,7 +109,6 @@ impl AccessListSync {
         AccessListSync { node, ..AccessListSync::default() }
     }
 
-    /// The list on the node's disk.
     pub fn held(&self) -> Option<&Arc<AccessList>> {
         self.held.as_ref()
     }

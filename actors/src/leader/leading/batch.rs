@@ -15,7 +15,7 @@ use drachma_protocol::share::Pool;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::Encode;
 
-use super::acks::AckLevel;
+use super::consistency_levels::AckLevel;
 use super::shares::{LARGE_STEP, Sender};
 
 /// The minimum size in bytes that a command is charged for, because small commands cost time, too.
@@ -26,7 +26,6 @@ const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// wait for the responses to those that are.
 const MAX_QUEUE_DELAY: Span = Span::from_millis(1_000);
 
-/// A client's waiting command.
 #[derive(Clone, Debug)]
 pub(in crate::leader) struct PendingCommand {
     pub(super) origin: Origin,
@@ -42,11 +41,6 @@ pub(in crate::leader) struct PendingCommand {
 pub(super) enum ClientWork {
     Command(ClientCommand),
     Cancel(TxnId, Option<TxnName>),
-}
-
-/// The bytes that a command is charged for in an entry: never less than its encoding.
-fn charged_bytes(command: &Command) -> usize {
-    command.encoded_len().max(MIN_COMMAND_BYTES)
 }
 
 impl PendingCommand {
@@ -71,6 +65,20 @@ impl PendingCommand {
     }
 }
 
+/// A waiting command of one of this node's roles.
+#[derive(Clone, Debug)]
+pub(super) struct InternalCommand {
+    pub(super) command: Command,
+    /// What it is charged for in an entry: never less than its encoding.
+    pub(super) bytes: usize,
+}
+
+impl InternalCommand {
+    fn new(command: Command) -> InternalCommand {
+        InternalCommand { bytes: command.encoded_len().max(MIN_COMMAND_BYTES), command }
+    }
+}
+
 /// The waiting commands of one user.
 #[derive(Clone, Debug, Default)]
 struct UserQueue {
@@ -87,10 +95,9 @@ impl Queue for UserQueue {
 /// Commands that wait to be proposed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
-    // The commands of this node's roles, each with its size.
-    internal: VecDeque<(Command, usize)>,
+    internal: VecDeque<InternalCommand>,
     // Steps of transactions that were set aside because their share is full, and their number for each transaction.
-    parked: VecDeque<(Command, usize)>,
+    parked: VecDeque<InternalCommand>,
     parked_steps: BTreeMap<TxnId, usize>,
     users: RoundRobin<Option<UserName>, UserQueue>,
     bytes: usize,
@@ -109,16 +116,17 @@ impl Batch {
     pub(super) fn has_bytes(&self, least: usize) -> bool {
         // Each takes at least `MIN_COMMAND_BYTES`, so a long queue need not be added up.
         let internal = self.internal.iter().chain(&self.parked).take(least.div_ceil(MIN_COMMAND_BYTES));
-        self.bytes + internal.map(|(_, bytes)| bytes).sum::<usize>() >= least
+        self.bytes + internal.map(|internal| internal.bytes).sum::<usize>() >= least
     }
 
     /// Adds a command of this node's roles; returns false if it fits no frame.
     pub(super) fn push_internal(&mut self, command: Command) -> bool {
-        let bytes = charged_bytes(&command);
-        if bytes <= COMMAND_LIMIT {
-            self.internal.push_back((command, bytes));
+        let internal = InternalCommand::new(command);
+        let fits = internal.bytes <= COMMAND_LIMIT;
+        if fits {
+            self.internal.push_back(internal);
         }
-        bytes <= COMMAND_LIMIT
+        fits
     }
 
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
@@ -141,26 +149,26 @@ impl Batch {
         true
     }
 
-    /// The next command of this node's roles and its size, if it fits in `space` bytes. Large steps of `blocked`
+    /// The next command of this node's roles, if it fits in `space` bytes. Large steps of `blocked`
     /// transactions are overtaken, but never by a step of the same transaction.
-    pub(super) fn pop_internal(&mut self, space: usize, blocked: &[Sender]) -> Option<(Command, usize)> {
+    pub(super) fn pop_internal(&mut self, space: usize, blocked: &[Sender]) -> Option<InternalCommand> {
         if blocked.contains(&Sender::Transactions) {
             self.park();
         } else if !self.parked.is_empty() {
-            let next = self.parked.pop_front_if(|(_, bytes)| *bytes <= space)?;
-            let txn = next.0.transaction().expect("only steps of transactions are parked");
+            let next = self.parked.pop_front_if(|next| next.bytes <= space)?;
+            let txn = next.command.transaction().expect("only steps of transactions are parked");
             if let Some(steps @ 2..) = self.parked_steps.remove(&txn) {
                 self.parked_steps.insert(txn, steps - 1);
             }
             return Some(next);
         }
-        self.internal.pop_front_if(|(_, bytes)| *bytes <= space)
+        self.internal.pop_front_if(|next| next.bytes <= space)
     }
 
     /// Sets aside the large steps at the front, and the later steps of their transactions. A bundle with such a step is
     /// taken apart.
     fn park(&mut self) {
-        while let Some((command, bytes)) = self.internal.front() {
+        while let Some(InternalCommand { command, bytes }) = self.internal.front() {
             let is_behind = |step: &Command| step.transaction().is_some_and(|txn| self.parked_steps.contains_key(&txn));
             match command.transaction() {
                 Some(txn) if *bytes >= LARGE_STEP || is_behind(command) => {
@@ -174,8 +182,7 @@ impl Batch {
                     let steps: Vec<_> = command.steps().collect();
                     self.internal.pop_front();
                     for step in steps.into_iter().rev() {
-                        let bytes = charged_bytes(&step);
-                        self.internal.push_front((step, bytes));
+                        self.internal.push_front(InternalCommand::new(step));
                     }
                 }
                 _ => return,
@@ -196,13 +203,11 @@ impl Batch {
         })
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.bytes <= Pool::ceiling(WAITING_BYTES), "the size of waiting commands is limited");
         assert_eq!(self.bytes == 0, self.users.len() == 0, "only waiting commands take room");
     }
 
-    /// Removes and returns all clients' commands.
     pub(super) fn take_clients(&mut self) -> Batch {
         Batch { users: std::mem::take(&mut self.users), bytes: std::mem::take(&mut self.bytes), ..Batch::default() }
     }

@@ -10,11 +10,10 @@ use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall, Repl
 use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Span, Time};
 
-use super::acks::{AckLevel, level_deadline};
 use super::batch::{ClientWork, PendingCommand};
+use super::consistency_levels::{AckLevel, level_deadline};
 use crate::role::local::{PendingRead, QueryTicket, ReadTicket};
 
-/// A client's request to a leader.
 #[derive(Debug)]
 pub(in crate::leader) enum ClientCall {
     LeaderTransfer(LeaderTransferCall),
@@ -53,7 +52,7 @@ impl ClientCall {
             }
             Call::Write(WriteCall { level, command }) => match command.kind {
                 CommandKind::Transfers | CommandKind::Transaction => {
-                    let ack_level = AckLevel::At(level, level_deadline(now, command.deadline));
+                    let ack_level = AckLevel::At { level, until: level_deadline(now, command.deadline) };
                     pending(command.deadline, ack_level, ClientWork::Command(command))
                 }
                 kind if kind.is_coordinated() => return Err(RefusalReason::Level),

@@ -17,8 +17,8 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::Nothing;
 
-use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, PendingCommand};
+use super::consistency_levels::{AckLevel, PendingAcks};
 use super::gathering::{BatchDelay, ENOUGH_BYTES};
 use super::load_shedding::{self, AdmittedPart, PartialBatch};
 use super::open_shards::OpenShards;
@@ -64,8 +64,9 @@ struct WaitingClient {
     // Results that arrived before the batch's own, because its transfer was attached to an earlier one with the same
     // id.
     early: u32,
-    // Whether each result is sent as soon as it exists. Then these are the ones that arrived early.
+    // Whether each result is sent as soon as it exists.
     at_once: bool,
+    // With `at_once`: the results that arrived before the batch's own, and must follow it.
     held: Vec<TransactionItem>,
     // Set if only a part of the batch was proposed.
     partial: Option<Box<PartialBatch>>,
@@ -213,14 +214,15 @@ impl Commands {
         let blocked = self.shares.blocked(now);
         let mut bytes = 0;
         let mut refused = 0;
+        // The first command always fits, so that one that exceeds the limit gets an entry of its own.
         let space = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
         let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
-            while let Some((command, size)) = batch.pop_internal(space(commands, *bytes), &blocked) {
-                *bytes += size;
-                commands.push(command);
+            while let Some(internal) = batch.pop_internal(space(commands, *bytes), &blocked) {
+                *bytes += internal.bytes;
+                commands.push(internal.command);
             }
         };
 
@@ -247,16 +249,16 @@ impl Commands {
             let position = CommandRef { slot, index: commands.len() as u32 };
             let at_once =
                 matches!(&pending.command, ClientWork::Command(request) if request.kind.is_answered_at_once());
-            if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) =
+            if let (AckLevel::At { level: Level::Any, until }, ClientWork::Command(command)) =
                 (pending.ack_level, &pending.command)
                 && !self.open.accepts(command, commands.is_empty())
             {
-                pending.ack_level = AckLevel::At(Level::Session, until); // The client gets the real results.
+                pending.ack_level = AckLevel::At { level: Level::Session, until }; // The client gets the real results.
             }
             let before =
                 self.waiting.insert(position, WaitingClient::new(pending.origin, pending.ack_level, at_once, partial));
             assert!(before.is_none(), "each command has its own place in the log");
-            if matches!(pending.ack_level, AckLevel::At(Level::Any, _)) {
+            if matches!(pending.ack_level, AckLevel::At { level: Level::Any, .. }) {
                 assert!(self.unwritten.back().is_none_or(|last| *last < position), "commands are proposed in order");
                 self.unwritten.push_back(position);
             }
@@ -305,7 +307,6 @@ impl Commands {
         acks.answer(origin, ack_level, response, chosen, effects);
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         self.batch.check();
     }
@@ -510,7 +511,7 @@ mod tests {
         let kind = CommandKind::Transfers;
         let deadline = Span(1);
         let command = ClientCommand { kind, deadline, epoch: Epoch(1), count: 1, body };
-        let ack_level = AckLevel::At(Level::Any, Time(1));
+        let ack_level = AckLevel::At { level: Level::Any, until: Time(1) };
         let command = ClientWork::Command(command);
         let write = PendingCommand {
             origin: Origin::default(),

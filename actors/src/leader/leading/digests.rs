@@ -70,7 +70,6 @@ impl Digests {
         self.compare(quorum);
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.diverged.iter().all(|node| self.reported.contains_key(node)), "only reported states differ");
     }

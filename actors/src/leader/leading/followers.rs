@@ -36,7 +36,7 @@ pub(super) struct Followers {
 }
 
 /// What a leader knows about the replica on a node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     // The replica that has promised this ballot on that node. Until then nothing from it counts.
     pub(super) promised: Option<Incarnation>,
@@ -77,7 +77,7 @@ struct FollowerHealth {
 #[derive(Clone, Copy, Debug)]
 struct FollowerProcess {
     incarnation: Incarnation,
-    number: u64,
+    process_nonce: u64,
     // The number of the last request when this process last responded.
     last_request: u64,
     // The greatest length that this process, or an earlier one, has acknowledged under this ballot.
@@ -96,20 +96,7 @@ pub(super) struct FormatReport {
 
 impl Follower {
     fn new(now: Time) -> Follower {
-        Follower {
-            promised: None,
-            voter: None,
-            chosen: Slot(0),
-            members: ReplicaId(0),
-            synchronised: false,
-            accepted: Slot(0),
-            last_heard: now,
-            health: None,
-            connection_lost: None,
-            resent: None,
-            process: None,
-            first_request: 0,
-        }
+        Follower { last_heard: now, ..Follower::default() }
     }
 
     pub(super) fn is_witness(&self) -> bool {
@@ -131,7 +118,7 @@ impl Follower {
 
     /// How short its node is of disk space.
     pub(super) fn disk(&self) -> Pressure {
-        self.health.map_or(Pressure::None, |condition| condition.disk)
+        self.health.map_or(Pressure::None, |health| health.disk)
     }
 
     /// How short its node is of memory or disk space.
@@ -158,14 +145,13 @@ impl Follower {
         self.promised.is_some() && now.since(self.last_heard) < timeout
     }
 
-    /// Whether it is a voter, and knows that.
     pub(super) fn knows_it_votes(&self, common: &Common) -> bool {
         let is_founder = |voter: ReplicaId| voter.0 as usize <= common.config.founders.len();
         self.voter.is_some_and(|voter| is_founder(voter) || self.members >= voter)
     }
 
     fn is_process(&self, process_nonce: u64) -> bool {
-        self.process.is_some_and(|known| known.number == process_nonce)
+        self.process.is_some_and(|known| known.process_nonce == process_nonce)
     }
 
     /// Whether a promise is new, and not a late one of an earlier process.
@@ -178,10 +164,10 @@ impl Follower {
     /// Whether a restarted replica has lost something that it had promised or acknowledged under `ballot`. A possibly
     /// truncated log may have lost entries, but no promise.
     pub(super) fn has_lost_state(&self, ballot: Ballot, promise: &Promise) -> bool {
-        let before = self
-            .process
-            .filter(|before| before.incarnation == promise.incarnation && before.number != promise.process_nonce);
-        let shown = (promise.accepted, promise.reached);
+        let before = self.process.filter(|before| {
+            before.incarnation == promise.incarnation && before.process_nonce != promise.process_nonce
+        });
+        let shown = AcceptedPosition::of(promise);
         let has_less = |before: FollowerProcess| {
             promise.recovered < ballot || (!promise.maybe_truncated && shown < before.reached(ballot))
         };
@@ -192,7 +178,11 @@ impl Follower {
 impl FollowerProcess {
     /// The ballot and length that its disk certainly has.
     fn reached(&self, ballot: Ballot) -> AcceptedPosition {
-        if self.acknowledged == Slot(0) { AcceptedPosition::default() } else { (ballot, self.acknowledged) }
+        if self.acknowledged == Slot(0) {
+            AcceptedPosition::default()
+        } else {
+            AcceptedPosition { ballot, length: self.acknowledged }
+        }
     }
 }
 
@@ -202,7 +192,6 @@ impl Followers {
         Followers { own: common.config.node, all: BTreeMap::new(), last_request: 0 }
     }
 
-    /// The follower on a node of the group.
     pub(super) fn get(&self, node: NodeId) -> Option<&Follower> {
         self.all.get(&node)
     }
@@ -341,7 +330,6 @@ impl Followers {
         self.iter().map(status).collect()
     }
 
-    /// Records that the connection to a node broke.
     pub(super) fn on_link_lost(&mut self, node: NodeId, now: Time) {
         self.all.entry(node).and_modify(|follower| follower.connection_lost = Some(now));
     }
@@ -387,12 +375,12 @@ impl Followers {
     /// Handles a replica's promise of this ballot: from now on the messages of this process count.
     pub(super) fn on_promise(&mut self, promised: &PromisedReplica, common: &Common) {
         let Some(follower) = self.all.get_mut(&promised.node) else { return };
-        let PromisedReplica { node, incarnation, process_nonce: number, .. } = *promised;
+        let PromisedReplica { node, incarnation, process_nonce, .. } = *promised;
         let last_request = self.last_request;
-        assert!(follower.promised.is_none() || !follower.is_process(number), "a process is counted once");
+        assert!(follower.promised.is_none() || !follower.is_process(process_nonce), "a process is counted once");
         let before = follower.process.filter(|before| before.incarnation == incarnation);
         let acknowledged = before.map_or(Slot(0), |before| before.acknowledged);
-        let process = Some(FollowerProcess { incarnation, number, last_request, acknowledged, formats: None });
+        let process = Some(FollowerProcess { incarnation, process_nonce, last_request, acknowledged, formats: None });
         let first_request = follower.first_request;
         let voter = common.membership.voter_id(node, incarnation);
         *follower =
@@ -451,13 +439,12 @@ impl Followers {
         before.promised.is_some()
     }
 
-    /// Numbers a request for a promise.
     pub(super) fn next_request(&mut self) -> u64 {
         self.last_request += 1;
         self.last_request
     }
 
-    /// Records that the whole log is sent to a follower. Returns the number of its process.
+    /// Records that the whole log is sent to a follower. Returns its process nonce.
     ///
     /// # Panics
     /// If the follower has not promised.
@@ -465,7 +452,7 @@ impl Followers {
         let follower = self.all.get_mut(&node).filter(|follower| follower.promised.is_some());
         let follower = follower.expect("only a replica that has promised is synchronised");
         follower.synchronised = true;
-        follower.process.expect("a replica counts with its process").number
+        follower.process.expect("a replica counts with its process").process_nonce
     }
 
     /// Records that these missing entries were sent to a follower.

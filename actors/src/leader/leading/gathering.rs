@@ -1,7 +1,7 @@
 //! Gathers the steps of concurrent transactions across groups into few entries.
 //!
-//! Such a transaction has four steps, which reach the leaders from different roles at different times. With room in the
-//! window, each arrival would get its own entry, and with that its own messages and syncs. So an entry with a large
+//! Such a transaction has four steps, which reach the leaders from different roles at different times. With space in
+//! the window, each arrival would get its own entry, and with that its own messages and syncs. So an entry with a large
 //! bundle, which shows that many transactions are in progress, holds the next one back until it is chosen. A lone
 //! transaction has no bundle, and never waits. Nothing here affects safety.
 

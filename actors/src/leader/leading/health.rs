@@ -16,18 +16,23 @@ use crate::role::local::ApplyProgress;
 /// A task reads many pages, and all groups of a node take turns. A disk that does not write is detected by the log.
 const HISTORY_TIMEOUT: Span = Span::from_millis(1_000);
 
-/// The health of a leader's node.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderHealth {
     // When to check the quorum and the local disk next. Rounds for reads do not postpone it.
     next_check: Time,
     // The pauses within the last election timeout of running time.
     pauses: Vec<Pause>,
-    // While applying waits for the history: the number of finished storage tasks, and since when it has not changed.
-    history: Option<(u64, Time)>,
+    history: Option<HistoryWait>,
     // Whether the local replica has a backlog of entries to apply. Proposing then pauses, because waiting commands can
     // still be refused, while chosen ones must be applied.
     lags: bool,
+}
+
+/// Applying waits for the history, and the number of finished storage tasks has not changed `since`.
+#[derive(Clone, Copy, Debug)]
+struct HistoryWait {
+    finished_tasks: u64,
+    since: Time,
 }
 
 /// A time in which the leader did not run, as shown by a late check.
@@ -87,7 +92,6 @@ impl LeaderHealth {
         true
     }
 
-    /// Extends a timeout by the recent pauses.
     fn with_pauses(&self, timeout: Span) -> Span {
         Span(timeout.0 + self.pauses.iter().map(|pause| pause.length.0).sum::<u64>())
     }
@@ -97,17 +101,19 @@ impl LeaderHealth {
         self.lags
     }
 
-    /// Records the progress of the local replica.
     pub(super) fn on_applied(&mut self, applied: &ApplyProgress, now: Time) {
         self.lags = applied.lags;
-        let known = self.history;
+
         // The wait counts from the last time that a task finished.
-        self.history = applied.awaits.map(|parts| known.filter(|(before, _)| *before == parts).unwrap_or((parts, now)));
+        self.history = applied.awaits.map(|finished_tasks| {
+            let unchanged = self.history.filter(|wait| wait.finished_tasks == finished_tasks);
+            unchanged.unwrap_or(HistoryWait { finished_tasks, since: now })
+        });
     }
 
     fn history_hangs(&self, now: Time, timeout: Span) -> bool {
         let limit = self.with_pauses(HISTORY_TIMEOUT.max(Span(4 * timeout.0)));
-        self.history.is_some_and(|(_, since)| now.since(since) >= limit)
+        self.history.is_some_and(|wait| now.since(wait.since) >= limit)
     }
 
     /// Steps down if necessary. Then announces it, and returns until when this role follows.

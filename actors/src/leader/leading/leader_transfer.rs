@@ -1,7 +1,7 @@
-//! Transfers leadership at an operator's request, at shutdown, before this node is removed, or when its disk is full.
+//! Hands leadership over at an operator's request, at shutdown, before this node is removed, or when its disk is full.
 //!
-//! The steps follow Raft's leadership transfer (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 3.10),
-//! and each may fail:
+//! The steps are those of Raft (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 3.10), and each may
+//! fail:
 //!
 //! 1. Choose a follower that is reachable and nearly up to date.
 //! 2. Propose nothing more until that follower has accepted all entries and all of them are chosen. New requests wait.
@@ -9,7 +9,7 @@
 //!    to it.
 //!
 //! Safety does not depend on this: the successor runs phase 1 like every candidate, and this leader leads
-//! until another ballot is promised. So after a failed transfer the leader just continues.
+//! until another ballot is promised. So after a failed handover the leader just continues.
 
 use drachma_protocol::ids::{Ballot, NodeId, Origin};
 use drachma_protocol::message::PaxosMessage;
@@ -23,28 +23,26 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
 use super::replication::Replication;
-use crate::leader::common::{Common, Context};
+use crate::leader::common::{Common, Context, KnownLeader};
 use crate::role::{Effects, Event, Timer};
 
-/// Maximum number of operators that wait for the same transfer.
+/// Maximum number of operators that wait for the same handover.
 const REQUESTERS_LIMIT: usize = 64;
 /// The election timeouts between two attempts to leave a full disk, because reads wait during each one.
 const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
 
-/// The leadership transfer of a leader, if one is in progress.
+/// The handover of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderTransfers {
     open: Option<LeaderTransfer>,
-    // The earliest time for a transfer because of a full disk.
+    // The earliest time for a handover because of a full disk.
     next_attempt: Time,
 }
 
-/// A leadership transfer in progress.
 #[derive(Clone, Debug)]
 struct LeaderTransfer {
     to: NodeId,
-    // Whether any other successor would do, too.
-    any: bool,
+    fallback: Fallback,
     requesters: Vec<Origin>,
     // When the current step fails.
     until: Time,
@@ -54,20 +52,25 @@ struct LeaderTransfer {
     superseded: bool,
 }
 
-/// What the leader does after a step of a transfer.
+/// What happens if the successor goes down.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Fallback {
+    GiveUp,
+    AnySuccessor,
+}
+
+/// What the leader does after a step of a handover.
 #[derive(Debug)]
 #[must_use]
-pub(super) enum TransferAction {
-    /// Nothing changes.
+pub(super) enum HandoverAction {
     Continue,
-    /// Serve again, because the transfer has failed.
+    /// Serve again, because the handover has failed.
     Resume,
     /// Follow until this time, because another ballot was promised meanwhile.
     Follow(Time),
 }
 
 impl LeaderTransfers {
-    /// Whether a transfer is in progress.
     pub(super) fn is_open(&self) -> bool {
         self.open.is_some()
     }
@@ -82,7 +85,7 @@ impl LeaderTransfers {
         self.open.as_ref().map(|open| open.until)
     }
 
-    /// Handles a request for a transfer, by an operator or by this node because it shuts down. `is_busy`: the members
+    /// Handles a request for a handover, by an operator or by this node because it shuts down. `is_busy`: the members
     /// are being changed.
     pub(super) fn on_call(
         &mut self,
@@ -95,7 +98,7 @@ impl LeaderTransfers {
         if !replication.is_serving() {
             return cx.effects.reply(origin, cx.common.refusal());
         }
-        let own = (cx.common.config.node, replication.ballot());
+        let own = KnownLeader { ballot: replication.ballot(), node: cx.common.config.node };
         if call.target == Some(cx.common.config.node) {
             return answer(origin, LeaderTransferResult::Already, own, cx.effects);
         }
@@ -112,13 +115,14 @@ impl LeaderTransfers {
             Some(node) => check_successor(node, replication, cx.common).map(|()| node),
             None => best_successor(&[], replication, cx.common).ok_or(LeaderTransferResult::Down),
         };
+        let fallback = if call.target.is_some() { Fallback::GiveUp } else { Fallback::AnySuccessor };
         match chosen {
-            Ok(to) => self.begin(to, call.target.is_none(), vec![origin], replication, cx),
+            Ok(to) => self.begin(to, fallback, vec![origin], replication, cx),
             Err(end) => answer(origin, end, own, cx.effects),
         }
     }
 
-    /// Begins a transfer if the group refuses writes only because of the leader's disk. Full memory is no such reason,
+    /// Begins a handover if the group refuses writes only because of the leader's disk. Full memory is no such reason,
     /// because the clients' requests take much of it, and they would follow the leader.
     pub(super) fn leave_full_disk(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let followers = &replication.followers;
@@ -131,23 +135,22 @@ impl LeaderTransfers {
             followers.iter().filter(|(_, follower)| follower.pressure() >= own).map(|(node, _)| node).collect();
         if let Some(successor) = best_successor(&as_full, replication, cx.common) {
             self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
-            self.begin(successor, false, Vec::new(), replication, cx);
+            self.begin(successor, Fallback::GiveUp, Vec::new(), replication, cx);
         }
     }
 
-    /// Begins a transfer; with `any`, to another successor if this one fails.
     pub(super) fn begin(
         &mut self,
         to: NodeId,
-        any: bool,
+        fallback: Fallback,
         requesters: Vec<Origin>,
         replication: &Replication,
         cx: &mut Context<'_>,
     ) {
-        assert!(self.open.is_none(), "only one leadership transfer at a time");
-        assert!(to != cx.common.config.node, "a leader transfers leadership to another node");
+        assert!(self.open.is_none(), "only one handover at a time");
+        assert!(to != cx.common.config.node, "a leader hands over to another node");
         let until = cx.common.now + cx.common.config.leader_timeout;
-        self.open = Some(LeaderTransfer { to, any, requesters, until, is_notified: false, superseded: false });
+        self.open = Some(LeaderTransfer { to, fallback, requesters, until, is_notified: false, superseded: false });
         let log = replication.log();
         cx.effects.notice(Event::LeaderTransfer, format!("to {to}, {} of {}", log.chosen(), log.length()));
         self.notify_successor(replication, cx);
@@ -181,66 +184,66 @@ impl LeaderTransfers {
         node: NodeId,
         replication: &Replication,
         cx: &mut Context<'_>,
-    ) -> TransferAction {
+    ) -> HandoverAction {
         match &self.open {
             Some(open) if open.to == node => self.fail(LeaderTransferResult::Down, replication, cx),
-            _ => TransferAction::Continue,
+            _ => HandoverAction::Continue,
         }
     }
 
-    /// Ends the transfer if the current step has timed out.
-    pub(super) fn on_timer(&mut self, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+    /// Ends the handover if the current step has timed out.
+    pub(super) fn on_timer(&mut self, replication: &Replication, cx: &mut Context<'_>) -> HandoverAction {
         let Some(open) = self.open.as_ref().filter(|open| cx.common.now >= open.until) else {
-            return TransferAction::Continue;
+            return HandoverAction::Continue;
         };
         let end = if open.is_notified { LeaderTransferResult::NotTaken } else { LeaderTransferResult::Lagging };
         cx.effects.timer(Timer::LeaderTransferEnd);
         self.fail(end, replication, cx)
     }
 
-    /// Ends a failed transfer, or tries another successor if any would do. A superseded leader cannot continue.
-    fn fail(&mut self, end: LeaderTransferResult, replication: &Replication, cx: &mut Context<'_>) -> TransferAction {
+    /// Ends a failed handover, or tries another successor if any would do. A superseded leader cannot continue.
+    fn fail(&mut self, end: LeaderTransferResult, replication: &Replication, cx: &mut Context<'_>) -> HandoverAction {
         planted!(Bug::TransferWithoutEnd => return self.postpone(cx.common), else {});
         if self.open.as_ref().is_some_and(|open| open.superseded) {
             cx.common.leader = None; // The successor does not lead yet.
-            return TransferAction::Follow(cx.common.back_off());
+            return HandoverAction::Follow(cx.common.back_off());
         }
-        let Some(LeaderTransfer { to, any, requesters, .. }) = self.open.take() else {
-            return TransferAction::Continue;
+        let Some(LeaderTransfer { to, fallback, requesters, .. }) = self.open.take() else {
+            return HandoverAction::Continue;
         };
         cx.effects.notice(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
-        let next =
-            if any && end == LeaderTransferResult::Down { best_successor(&[], replication, cx.common) } else { None };
-        if let Some(next) = next {
-            self.begin(next, any, requesters, replication, cx);
-            return TransferAction::Continue;
+        if fallback == Fallback::AnySuccessor
+            && end == LeaderTransferResult::Down
+            && let Some(next) = best_successor(&[], replication, cx.common)
+        {
+            self.begin(next, fallback, requesters, replication, cx);
+            return HandoverAction::Continue;
         }
-        let own = (cx.common.config.node, replication.ballot());
+        let own = KnownLeader { ballot: replication.ballot(), node: cx.common.config.node };
         for requester in requesters {
             answer(requester, end, own, cx.effects);
         }
-        TransferAction::Resume
+        HandoverAction::Resume
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, replication: &Replication) {
         let Some(open) = &self.open else { return };
         assert!(open.is_notified || !open.superseded, "only the successor's ballot may leave this leader waiting");
         assert!(!open.is_notified || replication.in_flight() == 0, "nothing is proposed after the successor was told");
     }
 
-    /// Handles the end of this leadership: operators that wait for a transfer get the ballot that ended it. `own` is
+    /// Handles the end of this leadership: operators that wait for a handover get the ballot that ended it. `own` is
     /// this leader's.
     pub(super) fn end(self, own: Ballot, cx: &mut Context<'_>) {
         let Some(open) = self.open else { return };
-        let newer = cx.common.leader.filter(|(ballot, _)| *ballot > own);
-        if let Some((ballot, node)) = newer {
+        let newer = cx.common.leader.filter(|leader| leader.ballot > own);
+        if let Some(KnownLeader { ballot, node }) = newer {
             cx.effects.notice(Event::LeaderTransferred, format!("{node} leads with {ballot}"));
         }
         let refusal = cx.common.refusal();
         for requester in open.requesters {
             match newer {
-                Some((ballot, node)) => answer(requester, LeaderTransferResult::Moved, (node, ballot), cx.effects),
+                Some(leader) => answer(requester, LeaderTransferResult::Moved, leader, cx.effects),
                 None => cx.effects.reply(requester, refusal.clone()),
             }
         }
@@ -249,12 +252,12 @@ impl LeaderTransfers {
 
 #[cfg(any(feature = "planted", debug_assertions))]
 impl LeaderTransfers {
-    /// Repeats a failed step instead of ending the transfer.
-    fn postpone(&mut self, common: &Common) -> TransferAction {
+    /// Repeats a failed step instead of ending the handover.
+    fn postpone(&mut self, common: &Common) -> HandoverAction {
         if let Some(open) = &mut self.open {
             open.until = open.until + common.config.leader_timeout;
         }
-        TransferAction::Continue
+        HandoverAction::Continue
     }
 }
 
@@ -287,7 +290,7 @@ fn has_drained(successor: NodeId, replication: &Replication) -> bool {
     accepted && replication.in_flight() == 0
 }
 
-fn answer(origin: Origin, end: LeaderTransferResult, (leader, ballot): (NodeId, Ballot), effects: &mut Effects) {
-    let done = LeaderTransferDone { end, leader, ballot };
+fn answer(origin: Origin, end: LeaderTransferResult, leader: KnownLeader, effects: &mut Effects) {
+    let done = LeaderTransferDone { end, leader: leader.node, ballot: leader.ballot };
     effects.reply(origin, Response::Operator(OperatorAnswer::LeaderTransfer(done)));
 }

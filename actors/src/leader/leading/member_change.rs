@@ -43,20 +43,32 @@ const NEW_VOTER_TIMEOUT: Span = Span::from_millis(5_000);
 /// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
 /// Minimum interval between two attempts to hand over, in election timeouts. One that fails makes requests wait.
-const TIMEOUTS_BETWEEN_TRANSFERS: u64 = 8;
+const TIMEOUTS_BETWEEN_HANDOVERS: u64 = 8;
 
-/// The member changes of a leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
     phase: Phase,
     // Nodes that returned with less than they had acknowledged, until they are removed from the members.
     old_copies: BTreeSet<NodeId>,
-    // The node whose disk was replaced, and who waits for that.
-    replacement: Option<(NodeId, Vec<Origin>)>,
-    // Who waits for an order to be recorded, and the members then.
-    order: Option<(Origin, Members)>,
+    replacement: Option<DiskReplacement>,
+    order: Option<PendingOrder>,
     upgrade: Option<PendingUpgrade>,
-    next_transfer: Time,
+    next_handover: Time,
+}
+
+/// A node whose new disk is to be admitted, and the operators who wait for that.
+#[derive(Clone, Debug)]
+struct DiskReplacement {
+    node: NodeId,
+    requesters: Vec<Origin>,
+}
+
+/// An operator's order that is not in the log yet.
+#[derive(Clone, Debug)]
+struct PendingOrder {
+    origin: Origin,
+    // The members once it is recorded.
+    next: Members,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -74,12 +86,10 @@ enum Phase {
 #[derive(Debug)]
 #[must_use]
 pub(super) enum ChangeAction {
-    /// Nothing changes.
     Continue,
     /// Propose other entries again, because no change is possible now.
     Resume,
-    /// Transfer leadership to this node.
-    TransferLeader(NodeId),
+    HandOver(NodeId),
 }
 
 impl MemberChanges {
@@ -98,13 +108,11 @@ impl MemberChanges {
         self.old_copies.insert(node)
     }
 
-    /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let orders = self.order.map(|(origin, _)| origin).into_iter().chain(self.upgrade.map(|upgrade| upgrade.origin));
-        self.replacement.into_iter().flat_map(|(_, requesters)| requesters).chain(orders)
+        let orders = self.order.map(|order| order.origin).into_iter().chain(self.upgrade.map(|upgrade| upgrade.origin));
+        self.replacement.into_iter().flat_map(|replacement| replacement.requesters).chain(orders)
     }
 
-    /// Handles an operator's order.
     pub(super) fn on_order(
         &mut self,
         origin: Origin,
@@ -126,7 +134,7 @@ impl MemberChanges {
         match member_plan::record(members, call, is_heard) {
             Ok(_) if is_risky => answer_order(origin, MembersResult::HasHole, cx),
             Ok(_) if self.order.is_some() => answer_order(origin, MembersResult::Busy, cx),
-            Ok(next) => self.order = Some((origin, next)),
+            Ok(next) => self.order = Some(PendingOrder { origin, next }),
             Err(result) => answer_order(origin, result, cx),
         }
     }
@@ -147,10 +155,8 @@ impl MemberChanges {
             return cx.effects.reply(origin, cx.common.refusal());
         };
         match self.upgrade {
-            _ if call.format_version <= version => {
-                upgrade::answer(origin, (FinalizeUpgradeResult::Finalized, None), cx)
-            }
-            Some(_) => upgrade::answer(origin, (FinalizeUpgradeResult::Busy, None), cx),
+            _ if call.format_version <= version => upgrade::answer(origin, FinalizeUpgradeResult::Finalized, None, cx),
+            Some(_) => upgrade::answer(origin, FinalizeUpgradeResult::Busy, None, cx),
             None => self.upgrade = Some(PendingUpgrade::new(origin, version + 1, round, cx.common)),
         }
     }
@@ -160,7 +166,7 @@ impl MemberChanges {
         let (Some(order), Some(members)) = (self.upgrade, cx.common.membership.known()) else { return };
         if let Some(refusal) = order.refusal(members, &replication.followers, cx.common.now) {
             self.upgrade = None;
-            upgrade::answer(order.origin, refusal, cx);
+            upgrade::answer(order.origin, refusal.result, refusal.node, cx);
         }
     }
 
@@ -178,8 +184,8 @@ impl MemberChanges {
         let node = call.node;
         let end = match (&mut self.replacement, replication.followers.responsive(cx.common, node)) {
             _ if members.voter(node).is_none() => ReplaceDiskResult::NotMember,
-            (Some((open, requesters)), _) if *open == node && requesters.len() < REQUESTERS_LIMIT => {
-                return requesters.push(origin);
+            (Some(open), _) if open.node == node && open.requesters.len() < REQUESTERS_LIMIT => {
+                return open.requesters.push(origin);
             }
             (Some(_), _) => ReplaceDiskResult::Busy,
             (None, None) => ReplaceDiskResult::Down,
@@ -187,24 +193,24 @@ impl MemberChanges {
                 ReplaceDiskResult::Already
             }
             (None, Some(_)) => {
-                self.replacement = Some((node, vec![origin]));
+                self.replacement = Some(DiskReplacement { node, requesters: vec![origin] });
                 return cx.effects.notice(Event::Admit, format!("the new replica on {node}"));
             }
         };
         answer_replacement([origin], node, end, replication, cx);
     }
 
-    /// Takes the next step, if one is due. `is_transferring`: leadership is being transferred.
+    /// Takes the next step, if one is due. None is during a handover.
     pub(super) fn advance(
         &mut self,
-        is_transferring: bool,
+        is_handing_over: bool,
         replication: &mut Replication,
         cx: &mut Context<'_>,
     ) -> ChangeAction {
         let is_ordered = self.order.is_some() || self.replacement.is_some() || self.upgrade.is_some();
         let is_wanted = is_ordered || !self.old_copies.is_empty();
         let is_settled = cx.common.membership.known().is_none_or(Members::is_settled);
-        let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_transferring;
+        let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_handing_over;
         if !is_ready || (is_settled && !is_wanted && self.phase == Phase::Idle) {
             return ChangeAction::Continue;
         }
@@ -215,10 +221,10 @@ impl MemberChanges {
         match self.next_step(replication, cx.common) {
             Some(MemberChangeStep::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
             Some(MemberChangeStep::Propose(members)) => self.propose(members, replication, cx),
-            Some(MemberChangeStep::TransferLeader(to)) if cx.common.now >= self.next_transfer => {
-                self.next_transfer =
-                    cx.common.now + Span(TIMEOUTS_BETWEEN_TRANSFERS * cx.common.config.leader_timeout.0);
-                return ChangeAction::TransferLeader(to);
+            Some(MemberChangeStep::HandOver(to)) if cx.common.now >= self.next_handover => {
+                self.next_handover =
+                    cx.common.now + Span(TIMEOUTS_BETWEEN_HANDOVERS * cx.common.config.leader_timeout.0);
+                return ChangeAction::HandOver(to);
             }
             _ if before == Phase::Drain => return ChangeAction::Resume,
             _ => {}
@@ -231,36 +237,29 @@ impl MemberChanges {
         let members = common.membership.known()?;
         let dismissed = self.old_copies.iter().find_map(|node| members.voter(*node));
         let dismissal = dismissed.map(|member| members.admit(member.node, member.incarnation.vacated()));
-        let order = self.order.as_ref().map(|(_, next)| next.clone());
+        let order = self.order.as_ref().map(|order| order.next.clone());
         let upgrade = self.upgrade.and_then(|upgrade| upgrade.members(members, &replication.followers));
-        let wanted = [
-            dismissal,
-            self.admission(replication, common),
-            order,
-            upgrade,
-            member_plan::release(members, replication),
-        ];
-        let steps = wanted.into_iter().flatten().map(MemberChangeStep::Propose).chain(member_plan::exchange(
-            members,
-            replication,
-            common,
-        ));
-        steps.into_iter().find(|step| match step {
+        let release = member_plan::release(members, replication);
+        let wanted = [dismissal, self.admission(replication, common), order, upgrade, release];
+        let exchange = member_plan::exchange(members, replication, common);
+        wanted.into_iter().flatten().map(MemberChangeStep::Propose).chain(exchange).find(|step| match step {
             MemberChangeStep::Propose(next) => can_be_chosen(next, replication, common),
-            MemberChangeStep::TransferLeader(_) => true,
+            MemberChangeStep::HandOver(_) => true,
         })
     }
 
     /// The members with the replica on the replaced disk, once it has caught up.
     fn admission(&self, replication: &Replication, common: &Common) -> Option<Members> {
-        let ((node, _), members) = self.replacement.as_ref().zip(common.membership.known())?;
-        let incarnation = member_plan::caught_up(*node, members, replication, common)?;
-        members.voter(*node).filter(|old| !old.is(incarnation)).map(|_| members.admit(*node, incarnation))
+        let node = self.replacement.as_ref()?.node;
+        let members = common.membership.known()?;
+        let incarnation = member_plan::caught_up(node, members, replication, common)?;
+        members.voter(node).filter(|old| !old.is(incarnation)).map(|_| members.admit(node, incarnation))
     }
 
     /// Tells the operators who wait for a disk, if its replica [is admitted](is_admitted), or cannot be now.
     fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
-        let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
+        let Some(DiskReplacement { node, .. }) = &self.replacement else { return };
+        let Some(members) = cx.common.membership.known() else { return };
         let may_return = |follower: &Follower| {
             follower.voter.is_some() && cx.common.now.since(follower.last_heard) < NEW_VOTER_TIMEOUT
         };
@@ -278,7 +277,7 @@ impl MemberChanges {
             Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskResult::NoQuorum,
             Some(_) => return,
         };
-        let Some((node, requesters)) = self.replacement.take() else { return };
+        let Some(DiskReplacement { node, requesters }) = self.replacement.take() else { return };
         match end {
             ReplaceDiskResult::Admitted => cx.effects.notice(Event::Admitted, format!("the new replica on {node}")),
             _ => cx.effects.notice(Event::NotAdmitted, format!("{node}: {end:?}")),
@@ -301,7 +300,6 @@ impl MemberChanges {
         replication.append(EntryContent::Members(members), cx);
     }
 
-    /// Handles a change of the applied members.
     pub(super) fn on_applied(&mut self, cx: &mut Context<'_>) {
         let membership = &cx.common.membership;
         if membership.is_changing() {
@@ -311,15 +309,14 @@ impl MemberChanges {
         self.phase = Phase::Idle;
         self.old_copies.retain(|node| members.voter(*node).is_some() && !membership.is_vacant(*node));
         let finalized = self.upgrade.take_if(|upgrade| upgrade.format_version <= members.format_version);
-        if let Some((origin, next)) = self.order.take() {
+        if let Some(PendingOrder { origin, next }) = self.order.take() {
             answer_order(origin, if next == *members { MembersResult::Ordered } else { MembersResult::Outdated }, cx);
         }
         if let Some(order) = finalized {
-            upgrade::answer(order.origin, (FinalizeUpgradeResult::Finalized, None), cx);
+            upgrade::answer(order.origin, FinalizeUpgradeResult::Finalized, None, cx);
         }
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, replication: &Replication) {
         for node in &self.old_copies {
             let counts = replication.followers.get(*node).is_some_and(|follower| follower.voter.is_some());
@@ -337,12 +334,8 @@ fn is_admitted(follower: &Follower, members: &Members, replication: &Replication
 
 /// Whether these members are valid, and majorities of them and of the present ones have responded lately.
 fn can_be_chosen(next: &Members, replication: &Replication, common: &Common) -> bool {
-    next.check().is_ok()
-        && replication.followers.hears_quorum(
-            &common.membership.with(next.clone()),
-            common.config.leader_timeout,
-            common.now,
-        )
+    let both = common.membership.with(next.clone());
+    next.check().is_ok() && replication.followers.hears_quorum(&both, common.config.leader_timeout, common.now)
 }
 
 fn answer_order(origin: Origin, result: MembersResult, cx: &mut Context<'_>) {

@@ -15,13 +15,11 @@ use crate::leader::common::Common;
 /// Time without a response after which a replica no longer counts as a source of repairs. It covers a restart.
 const SOURCE_TIMEOUT: Span = Span::from_millis(5_000);
 
-/// The next step of a leader.
 #[derive(Debug)]
 pub(super) enum MemberChangeStep {
-    /// Propose these members.
     Propose(Members),
-    /// Transfer leadership to this node, because no entry removes its own proposer.
-    TransferLeader(NodeId),
+    /// Hand leadership over to this node, because no entry removes its own proposer.
+    HandOver(NodeId),
 }
 
 /// The members after an order is recorded. `is_heard` tells which voters respond.
@@ -125,7 +123,7 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     // A leader that is to be removed hands over first.
     if change.remove.contains(&own) {
         if let Some(successor) = best_successor(&change.remove, replication, common) {
-            return Some(MemberChangeStep::TransferLeader(successor));
+            return Some(MemberChangeStep::HandOver(successor));
         }
         let may_follow = |member: &Member| {
             let is_heard =

@@ -7,7 +7,7 @@
 //! - **Writes.** [`clients`] converts requests, [`batch`] queues commands, and [`commands`] packs them into entries and
 //!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`load_shedding`]
 //!   refuses writes when memory or disks are full.
-//! - **Consistency levels.** [`reads`] confirms linearizable reads, and [`acks`] implements the other levels.
+//! - **Levels.** [`reads`] confirms linearizable reads, and [`consistency_levels`] implements the other levels.
 //! - **The group.** [`health`] decides when to step down, [`leader_transfer`] hands leadership over, and [`digests`]
 //!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`upgrade`].
 //!
@@ -18,10 +18,10 @@
 //! - A client's result comes from applying a chosen entry. Only level `any`, which has no result, is acknowledged
 //!   earlier.
 
-mod acks;
 mod batch;
 mod clients;
 mod commands;
+mod consistency_levels;
 mod digests;
 mod followers;
 mod gathering;
@@ -54,16 +54,16 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Time};
 
 use super::candidate::{ElectionResult, PromisedReplica};
-use super::common::{Common, Context, PhaseChange};
+use super::common::{Common, Context, KnownLeader, PhaseChange};
 use crate::paxos::peer_progress::AcceptedPosition;
 use crate::paxos::window::LogWindow;
 use crate::role::local::{CutTicket, PendingRead, Serve};
 use crate::role::{Effect, Event, LocalMessage, RoleSummary, Timer};
-use acks::PendingAcks;
 use commands::Commands;
+use consistency_levels::PendingAcks;
 use digests::Digests;
 use health::LeaderHealth;
-use leader_transfer::{LeaderTransfers, TransferAction};
+use leader_transfer::{Fallback, HandoverAction, LeaderTransfers};
 use log_clock::LogClock;
 use member_change::{ChangeAction, MemberChanges};
 use open_shards::OpenShards;
@@ -74,7 +74,6 @@ use replication::Replication;
 /// copied for every follower.
 const STEP_BYTES: usize = 128 * 1024;
 
-/// The state of a leader.
 #[derive(Clone, Debug)]
 pub(super) struct Leading {
     replication: Replication,
@@ -82,8 +81,8 @@ pub(super) struct Leading {
     rounds: ReadRounds,
     acks: PendingAcks,
     health: LeaderHealth,
-    // Nothing is proposed while a transfer is in progress.
-    transfers: LeaderTransfers,
+    // Nothing is proposed while a handover is in progress.
+    handovers: LeaderTransfers,
     members: MemberChanges,
     digests: Digests,
     // The last leaders in its log, up to itself.
@@ -100,7 +99,7 @@ impl Leading {
         let now = common.now;
         let mut clocks = result.clocks;
         clocks.update_offset(common);
-        common.leader = Some((result.ballot, common.config.node));
+        common.leader = Some(KnownLeader { ballot: result.ballot, node: common.config.node });
         common.no_quorum = false;
         cx.effects.notice(Event::Lead, format!("with {} from {}", result.ballot, result.start));
 
@@ -132,7 +131,7 @@ impl Leading {
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health: LeaderHealth::new(now, cx.common.config.heartbeat),
-            transfers: LeaderTransfers::default(),
+            handovers: LeaderTransfers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),
             lineage,
@@ -214,7 +213,7 @@ impl Leading {
     pub(super) fn on_client(&mut self, origin: Origin, call: ClientCall, cx: &mut Context<'_>) {
         match call {
             ClientCall::LeaderTransfer(call) => {
-                self.transfers.on_call(origin, call, self.members.is_exclusive(), &self.replication, cx);
+                self.handovers.on_call(origin, call, self.members.is_exclusive(), &self.replication, cx);
             }
             ClientCall::ReplaceDisk(call) => {
                 self.members.on_replace_disk(origin, call, &self.replication, cx);
@@ -255,7 +254,7 @@ impl Leading {
     pub(super) fn next_deadline(&self) -> Time {
         let expiry = self.replication.clock.deadline().filter(|_| self.can_propose());
         let gathering = self.commands.batch_delay.deadline();
-        [self.replication.deadline(), expiry, gathering, self.transfers.deadline(), self.acks.deadline()]
+        [self.replication.deadline(), expiry, gathering, self.handovers.deadline(), self.acks.deadline()]
             .into_iter()
             .flatten()
             .fold(self.rounds.deadline().min(self.health.deadline()), Time::min)
@@ -269,9 +268,9 @@ impl Leading {
         self.replication.on_timer(cx);
         self.acks.on_timer(now, cx.effects);
         self.expire(cx);
-        let step = self.transfers.on_timer(&self.replication, cx);
+        let step = self.handovers.on_timer(&self.replication, cx);
 
-        if let next @ PhaseChange::Follow { .. } = self.after_transfer_step(step, cx) {
+        if let next @ PhaseChange::Follow { .. } = self.after_handover_step(step, cx) {
             return next;
         }
         self.advance_member_changes(cx);
@@ -283,7 +282,7 @@ impl Leading {
             }
             self.replication.clock.clocks.report(cx);
             if self.is_serving() && !self.members.is_exclusive() {
-                self.transfers.leave_full_disk(&self.replication, cx);
+                self.handovers.leave_full_disk(&self.replication, cx);
             }
         }
         self.rounds.on_timer(&mut self.replication, cx);
@@ -294,7 +293,7 @@ impl Leading {
     fn can_propose(&self) -> bool {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
-        let is_stopped = self.transfers.is_open() || self.members.is_exclusive() || !self.diverged().is_empty();
+        let is_stopped = self.handovers.is_open() || self.members.is_exclusive() || !self.diverged().is_empty();
         !is_stopped && !self.health.lags() && self.replication.has_capacity()
     }
 
@@ -323,7 +322,6 @@ impl Leading {
         }
     }
 
-    /// Handles a follower's acknowledgement.
     fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, cx: &mut Context<'_>) {
         if !self.replication.on_accepted(node, accepted, cx) {
             return;
@@ -333,7 +331,7 @@ impl Leading {
             self.propose(cx);
             self.expire(cx);
         }
-        self.transfers.notify_successor(&self.replication, cx);
+        self.handovers.notify_successor(&self.replication, cx);
         self.advance_member_changes(cx);
     }
 
@@ -388,11 +386,11 @@ impl Leading {
         if !self.is_serving() {
             return;
         }
-        // The successor in a transfer will confirm them, or this leader if the transfer fails.
-        let is_handed_over = self.transfers.is_successor_notified();
+        // The successor in a handover will confirm them, or this leader if the handover fails.
+        let is_handed_over = self.handovers.is_successor_notified();
         planted!(
             Bug::ReadUnconfirmed => if !is_handed_over { self.answer_unconfirmed(cx) },
-            Bug::ReadWhileHandingOver => if self.transfers.is_open() { self.answer_unconfirmed(cx) },
+            Bug::ReadWhileHandingOver => if self.handovers.is_open() { self.answer_unconfirmed(cx) },
             else {}
         );
         if !is_handed_over {
@@ -446,12 +444,13 @@ impl Leading {
 
     /// Synchronises a replica that has promised, unless it runs on an old copy of its disk.
     fn add_follower(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) {
-        let own = (self.ballot(), self.replication.log().length());
+        let own = AcceptedPosition { ballot: self.ballot(), length: self.replication.log().length() };
         let Some(follower) = self.replication.followers.get(node) else { return };
         let voter = cx.common.membership.voter_id(node, promise.incarnation);
         let contradicts =
-            |voter| cx.common.forks.peer_progress.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
-        if follower.has_lost_state(own.0, promise) || (!promise.maybe_truncated && voter.is_some_and(contradicts)) {
+            |voter| cx.common.forks.peer_progress.contradicts(voter, own.ballot, AcceptedPosition::of(promise), own);
+        if follower.has_lost_state(own.ballot, promise) || (!promise.maybe_truncated && voter.is_some_and(contradicts))
+        {
             // A learner has not helped to choose anything, so it only starts over.
             return if voter.is_some() {
                 self.exclude_old_copy(node, cx)
@@ -463,8 +462,8 @@ impl Leading {
         // ballot. Only what it accepts under this one counts.
         self.replication.followers.on_promise(&PromisedReplica::new(node, promise), cx.common);
         planted!(
-            Bug::LatePromiseChooses => self.replication.followers.assume(node, promise.chosen.min(own.1)),
-            Bug::OlderAcceptanceCounted => self.replication.followers.assume(node, promise.length.min(own.1)),
+            Bug::LatePromiseChooses => self.replication.followers.assume(node, promise.chosen.min(own.length)),
+            Bug::OlderAcceptanceCounted => self.replication.followers.assume(node, promise.length.min(own.length)),
             else ()
         );
         self.replication.synchronise(node, promise.chosen, cx);
@@ -473,11 +472,11 @@ impl Leading {
     /// Handles a refusal: the replica has promised a higher ballot than this one, or not this one.
     pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> PhaseChange {
         let promised = refused.promised;
-        let own = (self.ballot(), self.replication.log().length());
+        let own = AcceptedPosition { ballot: self.ballot(), length: self.replication.log().length() };
         let is_of_old_copy = |(replica, shown): (ReplicaId, AcceptedPosition)| {
             // It acknowledged entries under this ballot before it promised a higher one.
-            (promised > own.0
-                && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown))
+            (promised > own.ballot
+                && self.replication.followers.has_acknowledged_more(own.ballot, node, refused.incarnation, shown))
                 || cx.common.forks.peer_progress.contradicts(replica, promised, shown, own)
         };
         if cx.common.progress_in_refusal(node, refused).is_some_and(is_of_old_copy) {
@@ -486,12 +485,12 @@ impl Leading {
         }
 
         cx.common.ballots.highest = cx.common.ballots.highest.max(promised);
-        if promised > own.0 {
-            // During a leadership transfer, a heartbeat of the successor will follow soon, so waiting requests stay.
-            return if self.supersede(promised) { PhaseChange::Stay } else { cx.depose(own.0, promised) };
+        if promised > own.ballot {
+            // During a handover, a heartbeat of the successor will follow soon, so waiting requests stay.
+            return if self.supersede(promised) { PhaseChange::Stay } else { cx.depose(own.ballot, promised) };
         }
         // A replica that has learned entries of this ballot names it, but has not promised it.
-        if refused.ballot == own.0 {
+        if refused.ballot == own.ballot {
             self.replication.on_unpromised(node, cx);
         }
         PhaseChange::Stay
@@ -508,28 +507,28 @@ impl Leading {
         }
     }
 
-    /// Handles the promise of a higher ballot. Returns true if it may be that of the successor in a leadership
-    /// transfer, whose first heartbeat will end this leadership.
+    /// Handles the promise of a higher ballot. Returns true if it may be that of the successor in a handover,
+    /// whose first heartbeat will end this leadership.
     pub(super) fn supersede(&mut self, promised: Ballot) -> bool {
-        promised > self.ballot() && self.transfers.supersede()
+        promised > self.ballot() && self.handovers.supersede()
     }
 
     /// Handles a broken connection to a node's process.
     pub(super) fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) -> PhaseChange {
         self.replication.followers.on_link_lost(node, cx.common.now);
-        let step = self.transfers.on_link_lost(node, &self.replication, cx);
-        self.after_transfer_step(step, cx)
+        let step = self.handovers.on_link_lost(node, &self.replication, cx);
+        self.after_handover_step(step, cx)
     }
 
-    fn after_transfer_step(&mut self, step: TransferAction, cx: &mut Context<'_>) -> PhaseChange {
+    fn after_handover_step(&mut self, step: HandoverAction, cx: &mut Context<'_>) -> PhaseChange {
         match step {
-            TransferAction::Continue => PhaseChange::Stay,
-            TransferAction::Resume => {
+            HandoverAction::Continue => PhaseChange::Stay,
+            HandoverAction::Resume => {
                 self.start_read_round(cx);
                 self.propose(cx);
                 PhaseChange::Stay
             }
-            TransferAction::Follow(until) => PhaseChange::Follow { until, notify: false },
+            HandoverAction::Follow(until) => PhaseChange::Follow { until, notify: false },
         }
     }
 
@@ -564,28 +563,28 @@ impl Leading {
     }
 
     fn advance_member_changes(&mut self, cx: &mut Context<'_>) {
-        match self.members.advance(self.transfers.is_open(), &mut self.replication, cx) {
+        match self.members.advance(self.handovers.is_open(), &mut self.replication, cx) {
             ChangeAction::Continue => {}
             ChangeAction::Resume => self.propose(cx),
-            ChangeAction::TransferLeader(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
+            ChangeAction::HandOver(to) => self.handovers.begin(to, Fallback::GiveUp, Vec::new(), &self.replication, cx),
         }
     }
 
     /// Ends this leadership: waiting clients are redirected to the next leader, where they retry with the same ids.
     pub(super) fn end(self, cx: &mut Context<'_>) {
-        if cx.common.leader.is_some_and(|(_, node)| node == cx.common.config.node) {
+        if cx.common.leader.is_some_and(|leader| leader.node == cx.common.config.node) {
             cx.common.leader = None;
         }
         let deposed = cx.common.deposed();
         let refusal = cx.common.refusal();
-        self.transfers.end(self.replication.ballot(), cx);
+        self.handovers.end(self.replication.ballot(), cx);
         let (proposed, queued) = self.commands.into_origins();
+        // What is in the log may still be chosen, so its clients must not take the refusal for final.
         let taken = proposed.chain(self.acks.into_origins()).map(|origin| (origin, deposed.clone()));
         let others = queued.chain(self.rounds.into_origins()).chain(self.members.into_origins());
         cx.common.answers.send(taken.chain(others.map(|origin| (origin, refusal.clone()))), cx.effects);
     }
 
-    /// Adds the leader's data to `status`.
     pub(super) fn status(&self, common: &Common, status: LeaderStatus) -> LeaderStatus {
         LeaderStatus {
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
@@ -598,7 +597,6 @@ impl Leading {
         }
     }
 
-    /// A readable summary of its state.
     pub(super) fn summary(&self) -> RoleSummary {
         let log = self.replication.log();
         let accepted = self.replication.followers.iter().map(|(node, follower)| {
@@ -615,22 +613,21 @@ impl Leading {
             ("accepted by", accepted.collect::<Vec<_>>().join(", ")),
             ("commands waiting", self.commands.len().to_string()),
         ];
-        if self.transfers.is_open() {
+        if self.handovers.is_open() {
             summary.push(("leader transfer", "under way".to_owned()));
         }
         summary
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
-        let own = Some((self.ballot(), common.config.node));
+        let own = Some(KnownLeader { ballot: self.ballot(), node: common.config.node });
         assert!(common.leader == own && !common.no_quorum, "a leader that gives up follows at once");
-        assert!(!self.transfers.is_open() || !self.members.is_exclusive(), "a successor knows the members");
+        assert!(!self.handovers.is_open() || !self.members.is_exclusive(), "a successor knows the members");
         self.replication.check(common);
         self.commands.check();
         self.rounds.check();
         self.acks.check();
-        self.transfers.check(&self.replication);
+        self.handovers.check(&self.replication);
         self.members.check(&self.replication);
         self.digests.check();
     }

@@ -23,7 +23,7 @@ use drachma_protocol::model::{Grant, UserName};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
-use super::acks::{PendingAcks, level_deadline};
+use super::consistency_levels::{PendingAcks, level_deadline};
 use super::replication::Replication;
 use crate::leader::common::Context;
 use crate::paxos::membership::Membership;
@@ -144,20 +144,14 @@ impl ReadRounds {
         acks: &PendingAcks,
         cx: &mut Context<'_>,
     ) {
-        if !by.may_take(
-            1,
-            UsageByUser::pool(&[&self.arrived.position_requests, acks.position_requests()], by.user(), POSITIONS_LIMIT),
-        ) {
+        let waiting = [&self.arrived.position_requests, acks.position_requests()];
+        if !by.may_take(1, UsageByUser::pool(&waiting, by.user(), POSITIONS_LIMIT)) {
             return refuse(origin, cx.effects);
         }
         let until = level_deadline(cx.common.now, call.deadline);
         self.arrived.position_requests.add(by.user(), 1);
-        self.arrived.positions.push(PositionRequest {
-            origin,
-            user: by.user().cloned(),
-            everywhere: call.everywhere,
-            until,
-        });
+        let request = PositionRequest { origin, user: by.user().cloned(), everywhere: call.everywhere, until };
+        self.arrived.positions.push(request);
     }
 
     /// Handles a replica's request for the chosen length, which it needs to know the age of its state. The next round
@@ -197,7 +191,6 @@ impl ReadRounds {
         replication.send_heartbeats(self.last, nodes, Vec::new(), cx);
     }
 
-    /// Sends heartbeats to all.
     pub(super) fn broadcast_heartbeat(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
         self.last += 1;
         self.next_heartbeat = cx.common.now + cx.common.config.heartbeat;
@@ -247,13 +240,11 @@ impl ReadRounds {
         }
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert!(self.open.as_ref().is_none_or(|open| open.number <= self.last), "an open round has begun");
         assert!(self.full_round.is_some() || self.answered.is_empty(), "only an open round has responses");
     }
 
-    /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
         let arrived = self.arrived;
         let open = self.open.map(|open| open.requests).unwrap_or_default();

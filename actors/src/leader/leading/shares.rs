@@ -64,7 +64,6 @@ pub(super) struct Shares {
 }
 
 impl Shares {
-    /// Records that a user's command has arrived.
     pub(super) fn on_command(&mut self, by: &Grant, now: Time) {
         if self.last_user.as_ref() != by.user() {
             self.shared_until = self.last_active_until;

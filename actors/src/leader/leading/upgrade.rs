@@ -16,8 +16,15 @@ use drachma_protocol::time::{Span, Time};
 use super::followers::{Follower, Followers, FormatReport};
 use crate::leader::common::{Common, Context};
 
-/// Why an upgrade cannot be finalized, and the node that blocks it.
-type Obstacle = (FinalizeUpgradeResult, Option<NodeId>);
+/// Why an upgrade cannot be finalized.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Obstacle {
+    pub(super) result: FinalizeUpgradeResult,
+    /// The node that blocks it, unless the group as a whole does.
+    pub(super) node: Option<NodeId>,
+}
+
+const BUSY: Obstacle = Obstacle { result: FinalizeUpgradeResult::Busy, node: None };
 
 /// An order that waits for the reports of all replicas, or for its entry.
 #[derive(Clone, Copy, Debug)]
@@ -32,13 +39,9 @@ pub(super) struct PendingUpgrade {
 
 impl PendingUpgrade {
     /// An order that has arrived after this `round` of heartbeats had begun.
-    pub(super) fn new(origin: Origin, version: u8, round: u64, common: &Common) -> PendingUpgrade {
-        PendingUpgrade {
-            origin,
-            format_version: version,
-            round,
-            until: common.now + Span(2 * common.config.leader_timeout.0),
-        }
+    pub(super) fn new(origin: Origin, format_version: u8, round: u64, common: &Common) -> PendingUpgrade {
+        let until = common.now + Span(2 * common.config.leader_timeout.0);
+        PendingUpgrade { origin, format_version, round, until }
     }
 
     /// The members at the new format version, once nothing blocks the upgrade.
@@ -51,22 +54,24 @@ impl PendingUpgrade {
     /// Why the order is refused, unless it may still be proposed.
     pub(super) fn refusal(&self, members: &Members, followers: &Followers, now: Time) -> Option<Obstacle> {
         match self.obstacle(members, followers) {
-            None | Some((FinalizeUpgradeResult::Down, _)) if now < self.until => None,
-            None => Some((FinalizeUpgradeResult::Busy, None)),
+            None | Some(Obstacle { result: FinalizeUpgradeResult::Down, .. }) if now < self.until => None,
+            None => Some(BUSY),
             obstacle => obstacle,
         }
     }
 
     fn obstacle(&self, members: &Members, followers: &Followers) -> Option<Obstacle> {
         if !members.is_settled() {
-            return Some((FinalizeUpgradeResult::Busy, None));
+            return Some(BUSY);
         }
-        let obstacle_on =
-            |node| Some((self.check_report(followers.get(node).and_then(Follower::formats))?, Some(node)));
+        let obstacle_on = |node| {
+            let result = self.check_report(followers.get(node).and_then(Follower::formats))?;
+            Some(Obstacle { result, node: Some(node) })
+        };
         let obstacles: Vec<Obstacle> = members.nodes().filter_map(obstacle_on).collect();
         planted!(Bug::RaisedByMajority => if 2 * obstacles.len() < members.nodes().count() { return None }, else {});
         // A report may still arrive, so a definite refusal goes first.
-        obstacles.into_iter().min_by_key(|(result, _)| *result == FinalizeUpgradeResult::Down)
+        obstacles.into_iter().min_by_key(|obstacle| obstacle.result == FinalizeUpgradeResult::Down)
     }
 
     /// Why a replica with this report is in the way.
@@ -81,17 +86,10 @@ impl PendingUpgrade {
     }
 }
 
-/// Responds to an order.
-pub(super) fn answer(origin: Origin, (result, node): Obstacle, cx: &mut Context<'_>) {
-    let version = cx.common.membership.known().expect("a serving leader knows the members").format_version;
-    cx.effects.reply(
-        origin,
-        Response::Operator(OperatorAnswer::FinalizeUpgrade(FinalizeUpgradeDone {
-            result,
-            format_version: version,
-            node,
-        })),
-    );
+pub(super) fn answer(origin: Origin, result: FinalizeUpgradeResult, node: Option<NodeId>, cx: &mut Context<'_>) {
+    let format_version = cx.common.membership.known().expect("a serving leader knows the members").format_version;
+    let done = FinalizeUpgradeDone { result, format_version, node };
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::FinalizeUpgrade(done)));
 }
 
 #[cfg(test)]

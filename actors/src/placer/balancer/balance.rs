@@ -16,7 +16,7 @@ use drachma_protocol::message::load::{GroupLoadStatus, PlacementStatus, ShardSiz
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::policy::Setting;
 
-use super::observer::GroupState;
+use super::observer::{GroupState, Measurement};
 use super::period::LoadPeriod;
 use super::rebalance::{RebalancePlan, SHARD_LIMITS, Target};
 use super::{BalancerAction, BalancerInput, BalancerProposal, LoadObserver, format_span};
@@ -27,7 +27,11 @@ const MIN_GAIN: f64 = 0.1;
 const HOT_ACCOUNT_SHARE: f64 = 0.3;
 
 /// A data group with a whole period of reports.
-type MeasuredGroup<'a> = (&'a GroupFact, &'a GroupState);
+#[derive(Clone, Copy)]
+struct MeasuredGroup<'a> {
+    fact: &'a GroupFact,
+    state: &'a GroupState,
+}
 
 /// The latest load of each data group that reports one.
 pub(super) fn group_loads(observer: &LoadObserver, input: &BalancerInput<'_>) -> Vec<GroupLoadStatus> {
@@ -36,8 +40,8 @@ pub(super) fn group_loads(observer: &LoadObserver, input: &BalancerInput<'_>) ->
         Some((fact.group, state.leader, state.latest?))
     };
     let all: Vec<_> = input.map.data_groups().filter_map(latest).collect();
-    let mean = all.iter().map(|(.., (_, load))| load).sum::<f64>() / all.len() as f64;
-    let figures = |(group, leader, (busy, load)): (GroupId, NodeId, (f64, f64))| {
+    let mean = all.iter().map(|(.., latest)| latest.load).sum::<f64>() / all.len() as f64;
+    let figures = |(group, leader, Measurement { busy, load })| {
         let of_mean = if mean > 0.0 { (100.0 * load / mean).round() as u64 } else { 100 };
         GroupLoadStatus { group, leader, busy: busy as u8, load: load.round() as u64, of_mean }
     };
@@ -52,16 +56,17 @@ pub(super) fn propose(
 ) -> Option<BalancerProposal> {
     let policy = input.policy;
     let has_full_period = |state: &&GroupState| state.period.covered() >= policy.span(Setting::SkewFor);
-    let states = input.map.data_groups().map(|fact| (fact, observer.group(fact.group, input)));
-    let groups: Vec<MeasuredGroup<'_>> =
-        states.map(|(fact, state)| Some((fact, state.filter(has_full_period)?))).collect::<Option<_>>()?;
+    let mut groups = Vec::new();
+    for fact in input.map.data_groups() {
+        groups.push(MeasuredGroup { fact, state: observer.group(fact.group, input).filter(has_full_period)? });
+    }
 
     // Only a load that lasted for the whole period counts, so a spike moves nothing.
-    let load = |(_, state): &MeasuredGroup<'_>| state.period.mean(|slice| slice.load);
+    let load = |group: &MeasuredGroup<'_>| group.state.period.mean(|slice| slice.load);
     let mean = groups.iter().map(load).sum::<f64>() / groups.len() as f64;
     let busiest = *groups.iter().max_by(|one, two| load(one).total_cmp(&load(two)))?;
-    let source = busiest.0.group;
-    let period = &busiest.1.period;
+    let source = busiest.fact.group;
+    let period = &busiest.state.period;
     let is_overloaded = period.lowest(|slice| slice.busy) >= policy.get(Setting::BusyAbove) as f64
         && period.lowest(|slice| slice.load) * 100.0 > mean * policy.get(Setting::SkewAbove) as f64;
     status.overloaded = is_overloaded.then_some(source);
@@ -88,7 +93,8 @@ pub(super) fn propose(
 }
 
 /// Why a group is too unstable to take part in balancing, if it is.
-fn instability(observer: &LoadObserver, (fact, state): MeasuredGroup<'_>, input: &BalancerInput<'_>) -> Option<String> {
+fn instability(observer: &LoadObserver, group: MeasuredGroup<'_>, input: &BalancerInput<'_>) -> Option<String> {
+    let MeasuredGroup { fact, state } = group;
     if !fact.joining.is_empty() {
         return Some(format!("the members of {} are changing", fact.group));
     }
@@ -101,7 +107,7 @@ fn instability(observer: &LoadObserver, (fact, state): MeasuredGroup<'_>, input:
     })
 }
 
-/// Proposes a leadership transfer from a node that leads at least two groups more than the new leader. Each transfer
+/// Proposes a handover from a node that leads at least two groups more than the new leader. Each handover
 /// lowers the sum of the squares of these counts, so balancing converges.
 fn move_leader(
     observer: &LoadObserver,
@@ -109,15 +115,16 @@ fn move_leader(
     input: &BalancerInput<'_>,
 ) -> Option<BalancerProposal> {
     let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for (_, state) in groups {
-        *led.entry(state.leader).or_default() += 1;
+    for group in groups {
+        *led.entry(group.state.leader).or_default() += 1;
     }
     let count = |node: NodeId| led.get(&node).copied().unwrap_or_default();
     let has_rested = |group: GroupId| {
         let rest = input.policy.span(Setting::RestFor);
         input.leader_moves.get(&group).is_none_or(|moved| input.date >= *moved + rest)
     };
-    let transfer = |(fact, state): &MeasuredGroup<'_>| {
+    let handover = |group: &MeasuredGroup<'_>| {
+        let MeasuredGroup { fact, state } = *group;
         let to = fact
             .voters
             .iter()
@@ -125,11 +132,11 @@ fn move_leader(
             .filter(|node| !fact.witnesses.contains(node))
             .min_by_key(|node| count(*node))?;
         let is_due = count(state.leader) >= count(to) + 2 && has_rested(fact.group);
-        (is_due && instability(observer, (fact, state), input).is_none()).then_some((fact.group, state.leader, to))
+        (is_due && instability(observer, *group, input).is_none()).then_some((fact.group, state.leader, to))
     };
     let (group, from, to) =
-        groups.iter().filter_map(transfer).min_by_key(|(_, from, to)| Reverse(count(*from) - count(*to)))?;
-    assert_ne!(from, to, "a leadership is transferred to its own node");
+        groups.iter().filter_map(handover).min_by_key(|(_, from, to)| Reverse(count(*from) - count(*to)))?;
+    assert_ne!(from, to, "a leader hands over to itself");
     let reason = format!("{from} leads {} groups, {to} leads {}", count(from), count(to));
     Some(BalancerProposal { action: BalancerAction::MoveLeader(group, to), reason })
 }
@@ -137,24 +144,26 @@ fn move_leader(
 /// The moves that relieve the busiest group, and their expected result; or why there are none.
 fn move_shards(
     observer: &LoadObserver,
-    (fact, state): MeasuredGroup<'_>,
+    busiest: MeasuredGroup<'_>,
     groups: &[MeasuredGroup<'_>],
     input: &BalancerInput<'_>,
 ) -> Result<(Vec<(ShardId, GroupId)>, String), String> {
+    let MeasuredGroup { fact, state } = busiest;
     let source = fact.group;
-    if let Some(reason) = instability(observer, (fact, state), input) {
+    if let Some(reason) = instability(observer, busiest, input) {
         return Err(reason);
     }
 
     // A target must be stable, and have at least as many voters as the source.
     let mut targets = Vec::new();
     let mut refusal = None;
-    for (other, other_state) in groups.iter().copied().filter(|(other, _)| other.group != source) {
-        let is_weaker = other.voters.len() < fact.voters.len();
-        let weakness = is_weaker.then(|| format!("{} has fewer voters than {source}", other.group));
-        match instability(observer, (other, other_state), input).or(weakness) {
+    for other in groups.iter().copied().filter(|other| other.fact.group != source) {
+        let group = other.fact.group;
+        let is_weaker = other.fact.voters.len() < fact.voters.len();
+        let weakness = is_weaker.then(|| format!("{group} has fewer voters than {source}"));
+        match instability(observer, other, input).or(weakness) {
             Some(why) => refusal = refusal.or(Some(why)),
-            None => targets.push(Target { group: other.group, load: other_state.period.highest(|slice| slice.load) }),
+            None => targets.push(Target { group, load: other.state.period.highest(|slice| slice.load) }),
         }
     }
 
@@ -163,8 +172,9 @@ fn move_shards(
         observer.check_copy(&nodes, bytes, input)
     };
     let has_space = |target: GroupId, bytes: u64| check_disks(target, bytes).is_ok();
-    let has_cooled_down =
-        |shard: &ShardSize| input.rests.get(&shard.shard).is_none_or(|rest| input.date >= rest.end(input.policy));
+    let has_cooled_down = |shard: &ShardSize| {
+        input.cooldowns.get(&shard.shard).is_none_or(|cooldown| input.date >= cooldown.end(input.policy))
+    };
     let before = state.period.lowest(|slice| slice.load);
     let search = |shards: &[ShardSize], has_space: &dyn Fn(GroupId, u64) -> bool| {
         let within =

@@ -26,6 +26,7 @@ pub use rules::check_zones;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::load::{BalanceAdvice, PlacementStatus, ZoneRisk};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::event::EventState;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::policy::{BalanceMode, Cooldown, Policy};
 use drachma_protocol::time::{Date, Span, Time};
@@ -37,24 +38,20 @@ pub struct BalancerInput<'a> {
     pub now: Time,
     /// The placement group's date.
     pub date: Date,
-    /// The settings.
     pub policy: &'a Policy,
     /// The nodes and groups.
     pub map: &'a ClusterMap,
-    /// The owners of the shards.
     pub shards: &'a ShardMap,
-    /// The nodes marked as spares.
     pub spares: BTreeSet<NodeId>,
-    /// The nodes in maintenance.
     pub maintenance: BTreeSet<NodeId>,
     /// The last move of each shard.
-    pub rests: &'a BTreeMap<ShardId, Cooldown>,
+    pub cooldowns: &'a BTreeMap<ShardId, Cooldown>,
     /// When each group's leadership was last moved on purpose.
     pub leader_moves: &'a BTreeMap<GroupId, Date>,
     /// Whether any event has not ended.
     pub has_events: bool,
-    /// The nodes that an open event replaces, and whether that event is paused.
-    pub replaced: BTreeMap<NodeId, bool>,
+    /// The nodes that an open event replaces, with the state of that event.
+    pub replaced: BTreeMap<NodeId, EventState>,
     /// The old and the new node of recent replacements that ended before they had changed all groups.
     pub unfinished: BTreeSet<(NodeId, NodeId)>,
 }
@@ -62,30 +59,22 @@ pub struct BalancerInput<'a> {
 /// An event that the placer submits itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BalancerProposal {
-    /// The proposed change.
     pub action: BalancerAction,
     /// The explanation for operators.
     pub reason: String,
 }
 
-/// What a [`BalancerProposal`] does.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum BalancerAction {
     /// Moves each shard to its group.
     MoveShards(Vec<(ShardId, GroupId)>),
-    /// Transfers a group's leadership to a node.
+    /// Hands a group's leadership over to a node.
     MoveLeader(GroupId, NodeId),
     /// Replaces a node in all its groups.
-    Replace {
-        /// The node that leaves.
-        dead: NodeId,
-        /// The node that takes its place.
-        spare: NodeId,
-    },
+    Replace { dead: NodeId, spare: NodeId },
 }
 
 impl BalancerAction {
-    /// The commands that do the same.
     fn commands(&self) -> Vec<String> {
         match self {
             BalancerAction::MoveShards(moves) => {
@@ -101,8 +90,17 @@ impl BalancerAction {
     }
 }
 
-/// Returns the conclusions for operators, and the event to submit now, if any.
-pub fn assess(observer: &LoadObserver, input: &BalancerInput<'_>) -> (PlacementStatus, Option<BalancerProposal>) {
+/// The conclusions of the policies.
+#[derive(Clone, Debug)]
+pub struct Assessment {
+    /// For operators.
+    pub status: PlacementStatus,
+    /// The event to submit now.
+    pub proposal: Option<BalancerProposal>,
+}
+
+/// Applies the policies to the reports. A repair comes before balancing.
+pub fn assess(observer: &LoadObserver, input: &BalancerInput<'_>) -> Assessment {
     let map = input.map;
     let crowding =
         |fact: &GroupFact| Some(ZoneRisk { group: fact.group, zone: map.majority_zone(&fact.voters)?.to_owned() });
@@ -115,7 +113,7 @@ pub fn assess(observer: &LoadObserver, input: &BalancerInput<'_>) -> (PlacementS
     assert!(step.is_none() || !input.has_events, "balancing is proposed while an event is open");
     status.advice =
         step.as_ref().map(|step| BalanceAdvice { commands: step.action.commands(), reason: step.reason.clone() });
-    (status, repair.or(step.filter(|_| mode == BalanceMode::On)))
+    Assessment { status, proposal: repair.or(step.filter(|_| mode == BalanceMode::On)) }
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice.

@@ -30,13 +30,12 @@ pub struct LoadObserver {
     groups: BTreeMap<GroupId, GroupState>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct NodeState {
     /// When it was first polled, or again after the placer has stalled.
     watched_since: Time,
     /// The last time that it reported, or that a leader had heard it; at least `watched_since`.
     pub(super) last_heard: Time,
-    /// When it last reported.
     reported: Option<Time>,
     /// How long it had been up and answering by then.
     uptime: Span,
@@ -51,16 +50,7 @@ pub(super) struct NodeState {
 impl NodeState {
     fn new(now: Time) -> NodeState {
         let heard = planted!(Bug::SilenceInherited => Time(0), else now);
-        NodeState {
-            watched_since: now,
-            last_heard: heard,
-            reported: None,
-            uptime: Span(0),
-            disk: None,
-            is_disk_failing: false,
-            supported_format: OLDEST,
-            was_replaced: None,
-        }
+        NodeState { watched_since: now, last_heard: heard, supported_format: OLDEST, ..NodeState::default() }
     }
 }
 
@@ -75,13 +65,19 @@ pub(super) struct GroupState {
     pub(super) shards: Vec<ShardSize>,
     /// Whether the next report continues the period.
     continues: bool,
-    /// How busy it was, and its load, in the last report that had a measurement.
-    pub(super) latest: Option<(f64, f64)>,
+    /// From the last report that had one.
+    pub(super) latest: Option<Measurement>,
     pub(super) period: LoadPeriod,
 }
 
+/// The figures of a [`LoadSlice`] that operators see.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Measurement {
+    pub(super) busy: f64,
+    pub(super) load: f64,
+}
+
 impl LoadObserver {
-    /// When all nodes are polled next.
     pub fn next_poll(&self, policy: &Policy) -> Time {
         self.polled.map_or(Time(0), |polled| polled + policy.span(Setting::ReportEvery))
     }
@@ -190,7 +186,7 @@ impl LoadObserver {
         // period.
         if let Some(last) = last.filter(|last| last.ballot == report.ballot && matches_map && load.span > Span(0)) {
             let slice = LoadSlice::from_report(report, now.since(last.reported));
-            state.latest = Some((slice.busy, slice.load));
+            state.latest = Some(Measurement { busy: slice.busy, load: slice.load });
             if last.continues && generations(&last.shards) == generations(&load.shards) {
                 state.period = last.period;
                 state.period.push(slice, policy.span(Setting::SkewFor));

@@ -84,7 +84,6 @@ impl LoadPeriod {
         }
     }
 
-    /// The time that its slices cover.
     pub(super) fn covered(&self) -> Span {
         Span(self.slices.iter().map(|slice| slice.span.0).sum())
     }

@@ -27,7 +27,6 @@ pub(super) struct Target {
     pub(super) load: f64,
 }
 
-/// The result of a search.
 #[derive(Clone, Debug)]
 pub(super) struct RebalancePlan {
     /// The shards with their targets, sorted.
@@ -77,8 +76,16 @@ impl SearchStep {
 struct Search {
     load: f64,
     candidates: Vec<Candidate>,
-    /// Each with the bytes that it gets; `None` while it gets no shard.
-    targets: Vec<(Target, Option<u64>)>,
+    targets: Vec<PlannedTarget>,
+}
+
+/// A target after the steps so far.
+#[derive(Clone, Copy)]
+struct PlannedTarget {
+    group: GroupId,
+    load: f64,
+    /// The size of the shards that it gets; `None` while it gets none.
+    bytes: Option<u64>,
 }
 
 impl RebalancePlan {
@@ -99,8 +106,9 @@ impl RebalancePlan {
         targets.truncate(TARGETS);
         let load = period.lowest(|slice| slice.load);
         let candidates = candidates(period, source, shards, &targets, map);
-        let mut search =
-            Search { load, candidates, targets: targets.into_iter().map(|target| (target, None)).collect() };
+        let targets =
+            targets.into_iter().map(|Target { group, load }| PlannedTarget { group, load, bytes: None }).collect();
+        let mut search = Search { load, candidates, targets };
 
         // Stop once a target would be the busiest group, or no step gains enough.
         let mut moves = Vec::new();
@@ -109,14 +117,14 @@ impl RebalancePlan {
             && let Some(step) =
                 search.best(limit - moves.len(), has_space).filter(|step| step.gain_per_shard > min_gain)
         {
-            let target = search.targets[step.target].0.group;
+            let target = search.targets[step.target].group;
             moves.extend(step.members.iter().map(|member| (search.candidates[*member].size.shard, target)));
             search.apply(&step);
         }
         assert!(moves.len() <= limit, "the plan moves more shards than allowed");
 
         moves.sort_unstable();
-        let bytes = search.targets.iter().filter_map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+        let bytes = search.targets.iter().filter_map(|target| target.bytes).fold(0, u64::saturating_add);
         RebalancePlan { moves, peak_load: search.highest(), bytes }
     }
 }
@@ -189,11 +197,7 @@ fn candidates(
 impl Search {
     /// The highest load among the source and the targets that get a shard.
     fn highest(&self) -> f64 {
-        self.targets
-            .iter()
-            .filter(|(_, bytes)| bytes.is_some())
-            .map(|(target, _)| target.load)
-            .fold(self.load, f64::max)
+        self.targets.iter().filter(|target| target.bytes.is_some()).map(|target| target.load).fold(self.load, f64::max)
     }
 
     /// The best step of at most `limit` shards. Starting from each candidate, it adds the closest partner one at a
@@ -201,9 +205,9 @@ impl Search {
     fn best(&self, limit: usize, has_space: &dyn Fn(GroupId, u64) -> bool) -> Option<SearchStep> {
         let remaining = || (0..self.candidates.len()).filter(|at| !self.candidates[*at].has_moved);
         let mut best: Option<SearchStep> = None;
-        for seed in remaining() {
+        for first in remaining() {
             let mut members = Vec::new();
-            let mut next = Some(seed);
+            let mut next = Some(first);
             let mut affinity = [0.0; CANDIDATES];
             // The operations between two members.
             let mut between = 0.0;
@@ -216,7 +220,7 @@ impl Search {
                 for target in 0..self.targets.len() {
                     let step = self.step(&members, between, target);
                     if best.as_ref().is_none_or(|best| step.rank() > best.rank())
-                        && has_space(self.targets[target].0.group, step.bytes)
+                        && has_space(self.targets[target].group, step.bytes)
                     {
                         best = Some(SearchStep { members: members.clone(), ..step });
                     }
@@ -239,7 +243,7 @@ impl Search {
         // crossing. Transfers within the members, and those with third groups, take their cost along to the target.
         let source_load =
             self.load - within + with_source * (SIDE_COST - 1.0) - (with_target + with_others) * SIDE_COST;
-        let (Target { load, .. }, bytes) = self.targets[target];
+        let PlannedTarget { load, bytes, .. } = self.targets[target];
         let target_load = load + within + (with_source + with_others) * SIDE_COST - with_target * (SIDE_COST - 1.0);
         let bytes = all().map(|shard| shard.size.bytes).fold(bytes.unwrap_or_default(), u64::saturating_add);
         let gain_per_shard = (self.load - source_load.max(target_load)) / members.len() as f64;
@@ -247,10 +251,10 @@ impl Search {
     }
 
     fn apply(&mut self, step: &SearchStep) {
-        let (target, bytes) = &mut self.targets[step.target];
+        let target = &mut self.targets[step.target];
         self.load = step.source_load;
         target.load = step.target_load;
-        *bytes = Some(step.bytes);
+        target.bytes = Some(step.bytes);
         for member in &step.members {
             assert!(!self.candidates[*member].has_moved, "the plan moves a shard twice");
             self.candidates[*member].has_moved = true;

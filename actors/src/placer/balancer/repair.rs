@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::load::{DeadNode, PlacementStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::event::EventState;
 use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::planted::planted;
 
@@ -43,8 +44,8 @@ pub(super) fn propose(
     // Dead nodes come first, because a failing one still votes.
     for &dead in all_dead.iter().chain(in_use.iter().filter(is_failing)) {
         let spare = match input.replaced.get(&dead) {
-            Some(true) => Err("its event is paused".to_owned()),
-            Some(false) => Ok(None),
+            Some(EventState::Paused) => Err("its event is paused".to_owned()),
+            Some(_) => Ok(None),
             None if !policy.repairs() => Err("repair is off".to_owned()),
             None if is_outage => {
                 Err(format!("{} of {} nodes are silent, which looks like an outage", silent.len(), in_use.len()))
@@ -55,7 +56,8 @@ pub(super) fn propose(
         // After a repair that failed or was cancelled, wait for `dead_after`: an immediate retry would fail again.
         let has_waited =
             observer.node(dead).and_then(|state| state.was_replaced).is_none_or(|at| now.since(at) >= dead_after);
-        let is_next = proposal.is_none() && has_waited && input.replaced.values().all(|is_paused| *is_paused);
+        let is_next =
+            proposal.is_none() && has_waited && input.replaced.values().all(|state| *state == EventState::Paused);
         let (list, cause) = if all_dead.contains(&dead) {
             (&mut status.dead, format!("silent for {}", format_span(observer.silence(dead, now))))
         } else {

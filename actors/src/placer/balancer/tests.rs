@@ -57,7 +57,7 @@ struct Cluster {
     replaced: Vec<NodeId>,
     unfinished: BTreeSet<(NodeId, NodeId)>,
     has_events: bool,
-    rests: BTreeMap<ShardId, Cooldown>,
+    cooldowns: BTreeMap<ShardId, Cooldown>,
     leader_moves: BTreeMap<GroupId, Date>,
     observer: LoadObserver,
     status: PlacementStatus,
@@ -96,7 +96,7 @@ impl Cluster {
             replaced: Vec::new(),
             unfinished: BTreeSet::new(),
             has_events: false,
-            rests: BTreeMap::new(),
+            cooldowns: BTreeMap::new(),
             leader_moves: BTreeMap::new(),
             observer: LoadObserver::default(),
             status: PlacementStatus::default(),
@@ -209,11 +209,11 @@ impl Cluster {
             shards: &self.shards,
             spares: set(&self.spares),
             maintenance: set(&self.maintenance),
-            rests: &self.rests,
+            cooldowns: &self.cooldowns,
             leader_moves: &self.leader_moves,
             has_events: self.has_events,
             unfinished: self.unfinished.clone(),
-            replaced: self.replaced.iter().map(|node| (*node, false)).collect(),
+            replaced: self.replaced.iter().map(|node| (*node, EventState::Running)).collect(),
         };
         work(&mut self.observer, &input)
     }
@@ -231,7 +231,7 @@ impl Cluster {
                 }
             }
             let proposal;
-            (self.status, proposal) = self.with(|observer, input| assess(observer, input));
+            Assessment { status: self.status, proposal } = self.with(|observer, input| assess(observer, input));
             if let Some(proposal) = proposal {
                 self.execute(proposal);
             }
@@ -245,7 +245,8 @@ impl Cluster {
             BalancerAction::MoveShards(moves) => {
                 for (shard, to) in moves.iter().copied() {
                     let way = (self.shards.owner(shard), to);
-                    self.rests.insert(shard, Cooldown::after(self.rests.get(&shard).copied(), way, date, &self.policy));
+                    self.cooldowns
+                        .insert(shard, Cooldown::after(self.cooldowns.get(&shard).copied(), way, date, &self.policy));
                     self.move_shard(shard, to);
                 }
             }

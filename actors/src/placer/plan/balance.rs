@@ -60,6 +60,16 @@ pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Tr
     if capacity(&chosen) >= MIN_GAIN * capacity(&planned) { chosen } else { planned }
 }
 
+/// A possible move, and the loads of its two groups afterwards.
+struct ShardMove {
+    shard: usize,
+    to: GroupId,
+    source_load: f64,
+    target_load: f64,
+    /// The change in the sum of the squared loads.
+    change: f64,
+}
+
 /// Makes the moves one by one, each time the one that lowers the sum of the squared loads most.
 fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)]) -> Vec<GroupId> {
     // The load of a cross-group transfer on each of its two groups. A transfer within a group has load 1.
@@ -93,11 +103,11 @@ fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)])
                 target_load += if group == to { 1.0 - SIDE } else { SIDE };
             }
             let change = source_load.powi(2) + target_load.powi(2) - loads[&from].powi(2) - loads[&to].powi(2);
-            Some((change, shard, to, (source_load, target_load)))
+            Some(ShardMove { change, shard, to, source_load, target_load })
         };
         let options = (0..owners.len()).filter(|shard| now[*shard] == owners[*shard]).filter_map(option);
-        let best = options.min_by(|(one, ..), (other, ..)| one.total_cmp(other));
-        let Some((_, shard, to, (source_load, target_load))) = best else { return now };
+        let best = options.min_by(|one, other| one.change.total_cmp(&other.change));
+        let Some(ShardMove { shard, to, source_load, target_load, .. }) = best else { return now };
         quotas.entry(owners[shard]).or_default().pop();
         loads.extend([(owners[shard], source_load), (to, target_load)]);
         now[shard] = to;

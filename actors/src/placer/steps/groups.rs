@@ -1,4 +1,4 @@
-//! The steps that bootstrap or close a group, or transfer its leadership. None of them can be undone.
+//! The steps that bootstrap or close a group, or hand its leadership over. None of them can be undone.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{CloseResult, ClusterCall};
@@ -151,13 +151,7 @@ pub(super) fn abandon(group: GroupId, stage: &StepStage, cx: &mut StepContext<'_
     Ok(if agreed > 0 { Progress::done() } else { waiting() })
 }
 
-/// Transfers a group's leadership to a node.
-pub(super) fn transfer_leadership(
-    group: GroupId,
-    node: NodeId,
-    stage: &StepStage,
-    cx: &mut StepContext<'_>,
-) -> Decision {
+pub(super) fn hand_over(group: GroupId, node: NodeId, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     cx.require_open(group)?;
     logged_order(group, stage)?;
     let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });

@@ -24,26 +24,29 @@ use drachma_protocol::time::Span;
 
 use super::reports::{RequestState, RequestTracker, StepRequest};
 
-/// Checks a step against the reported disk usage. Takes an event, a goal, and whether the step is already running.
-/// Returns the reason if the step must not begin, or must be cancelled.
-pub type DiskVeto<'a> = &'a dyn Fn(&ClusterEvent, &Goal, bool) -> Option<String>;
+/// Whether the step that a [`DiskVeto`] checks has begun to copy.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum StepStatus {
+    Planned,
+    Running,
+}
+
+/// Checks a step against the reported disk usage. Returns the reason if it must not begin, or must be cancelled.
+pub type DiskVeto<'a> = &'a dyn Fn(&ClusterEvent, &Goal, StepStatus) -> Option<String>;
 
 /// The cluster, as the placer knows it. All of it may lag.
 #[derive(Clone, Copy)]
 pub struct ClusterView<'a> {
     /// The nodes and groups.
     pub map: &'a ClusterMap,
-    /// The owners of all shards.
     pub shards: &'a ShardMap,
     /// How long a step waits for a silent node or group before it is given up.
     pub dead_after: Span,
     /// Whether a repair is in progress, for which all moves pause.
     pub is_repairing: bool,
-    /// See [`DiskVeto`].
     pub veto: DiskVeto<'a>,
 }
 
-/// The decisions of [`next_steps`].
 #[derive(Clone, Debug, Default)]
 pub struct NextSteps {
     /// The stages to log, with the indexes of their steps.
@@ -58,7 +61,6 @@ pub struct NextSteps {
 
 /// What one step does next.
 enum Progress {
-    /// It enters this stage.
     Enter(StepStage),
     /// It waits for work in progress, or for an operator. This never times out.
     Wait(String),
@@ -100,7 +102,6 @@ impl<'a> StepContext<'a> {
         report
     }
 
-    /// The response of a group's leader.
     fn ask_leader(&mut self, group: GroupId, call: OperatorCall) -> Result<&'a OperatorAnswer, Progress> {
         match self.ask(None, group, call) {
             RequestState::Answer(answer) => Ok(answer),
@@ -147,6 +148,14 @@ impl<'a> StepContext<'a> {
     }
 }
 
+/// The moves out of one group, among an event's steps so far.
+#[derive(Default)]
+struct SourceMoves {
+    count: usize,
+    /// The wave of the first open one.
+    current_wave: Option<usize>,
+}
+
 fn no_leader(group: GroupId) -> Progress {
     Progress::Unresponsive(format!("{group} has no leader"))
 }
@@ -160,12 +169,11 @@ fn no_leader(group: GroupId) -> Progress {
 /// at each stage.
 pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &RequestTracker) -> NextSteps {
     let mut next = NextSteps::default();
-    // For each source: the number of its moves so far, and the wave of the first open one.
-    let mut sources: BTreeMap<GroupId, (usize, Option<usize>)> = BTreeMap::new();
+    let mut sources: BTreeMap<GroupId, SourceMoves> = BTreeMap::new();
     let mut is_first = true;
     let mut only_moves_so_far = true;
     for (index, (goal, step)) in (0..).zip(event.goals()) {
-        let (count, current) = sources.entry(goal.groups()[0]).or_default();
+        let SourceMoves { count, current_wave } = sources.entry(goal.groups()[0]).or_default();
         let wave = *count / MOVES_LIMIT;
         *count += usize::from(goal.is_move());
         if step.stage.has_ended() {
@@ -174,7 +182,7 @@ pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &Requ
 
         // A planned step may begin if it is the first open one, or a move in its source's current wave.
         only_moves_so_far &= goal.is_move();
-        let is_in_wave = *current.get_or_insert(wave) == wave;
+        let is_in_wave = *current_wave.get_or_insert(wave) == wave;
         let has_turn = std::mem::take(&mut is_first) || (only_moves_so_far && is_in_wave);
         if step.stage == StepStage::PLANNED && !(has_turn && event.state == EventState::Running) {
             continue;
@@ -213,7 +221,7 @@ fn decide(goal: &Goal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision 
     assert!(!stage.has_ended(), "a step that has ended is run again");
     match stage {
         StepStage::Planned(_) => {
-            if let Some(text) = (cx.cluster.veto)(cx.event, goal, false) {
+            if let Some(text) = (cx.cluster.veto)(cx.event, goal, StepStatus::Planned) {
                 return Ok(Progress::refused(text));
             }
         }
@@ -221,7 +229,8 @@ fn decide(goal: &Goal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision 
         StepStage::Running(order) => {
             let skip = match cx.event.state {
                 EventState::Cancelling => Some(StepSkip::new(SkipCause::Cancelled, "cancelled by an operator")),
-                _ => (cx.cluster.veto)(cx.event, goal, true).map(|text| StepSkip::new(SkipCause::Refused, text)),
+                _ => (cx.cluster.veto)(cx.event, goal, StepStatus::Running)
+                    .map(|text| StepSkip::new(SkipCause::Refused, text)),
             };
             if let Some(skip) = skip {
                 return Ok(Progress::Enter(StepStage::Cancelling((*order, skip))));
@@ -236,7 +245,7 @@ fn decide(goal: &Goal, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision 
         Goal::Bootstrap(fact) => groups::bootstrap(fact, stage, cx),
         Goal::Close(group) => groups::close(*group, stage, cx),
         Goal::Abandon(group) => groups::abandon(*group, stage, cx),
-        Goal::Leader((group, node)) => groups::transfer_leadership(*group, *node, stage, cx),
+        Goal::Leader((group, node)) => groups::hand_over(*group, *node, stage, cx),
     }
 }
 

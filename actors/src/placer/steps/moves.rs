@@ -12,7 +12,6 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::{Decision, Progress, StepContext};
 
-/// Explains why a cancelled move was cancelled.
 pub fn cancel_reason(reason: Option<CancelReason>, target: GroupId) -> String {
     match reason {
         Some(CancelReason::TargetFull) => format!("{target} has no room for it; see [limits] in the configuration"),

@@ -7,7 +7,7 @@ use drachma_protocol::message::paxos::Acknowledged;
 use drachma_protocol::model::Members;
 use drachma_protocol::time::{Span, Time};
 
-use crate::paxos::peer_progress::PeerProgress;
+use crate::paxos::peer_progress::{AcceptedPosition, PeerProgress};
 use crate::replica::acceptor::Acceptor;
 use crate::replica::common::Context;
 use crate::role::{Effects, LocalMessage};
@@ -56,7 +56,7 @@ impl PeerMemory {
         let before = self.progress.clone();
         for row in rows.iter().filter(|row| Some(row.replica) != common.me) {
             if common.membership.node(row.replica).is_some() || common.is_witness() {
-                self.progress.record(row.replica, (ballot, row.length));
+                self.progress.record(row.replica, AcceptedPosition { ballot, length: row.length });
             }
         }
         self.progress.limit(|replica| rows.iter().any(|row| row.replica == replica));

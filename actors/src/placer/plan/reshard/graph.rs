@@ -5,6 +5,14 @@ pub(super) const TRANSACTION: u64 = 2;
 /// The price of moving one account: half a transaction.
 pub(super) const MOVE: u64 = 1;
 
+/// One item of a vertex's list.
+#[derive(Clone, Copy)]
+pub(super) struct Link {
+    pub(super) vertex: u32,
+    pub(super) index: u32,
+    pub(super) weight: u64,
+}
+
 /// For each vertex a list of indexes with weights, each index once.
 #[derive(Debug)]
 pub(super) struct AdjacencyLists {
@@ -14,14 +22,14 @@ pub(super) struct AdjacencyLists {
 }
 
 impl AdjacencyLists {
-    /// The lists of `count` vertices from (vertex, index, weight). The weights of equal pairs are added.
-    pub(super) fn new(count: usize, mut entries: Vec<(u32, u32, u64)>) -> AdjacencyLists {
-        entries.sort_unstable_by_key(|(vertex, index, _)| u64::from(*vertex) << 32 | u64::from(*index));
+    /// The lists of `count` vertices. Links with the same vertex and index are added up.
+    pub(super) fn new(count: usize, mut links: Vec<Link>) -> AdjacencyLists {
+        links.sort_unstable_by_key(|link| u64::from(link.vertex) << 32 | u64::from(link.index));
         let mut starts = vec![0; count + 1];
         let mut items = Vec::new();
-        for same in entries.chunk_by(|one, next| (one.0, one.1) == (next.0, next.1)) {
-            let (vertex, index, _) = same[0];
-            items.push((index, same.iter().map(|(_, _, weight)| *weight).sum()));
+        for same in links.chunk_by(|one, next| one.vertex == next.vertex && one.index == next.index) {
+            let Link { vertex, index, .. } = same[0];
+            items.push((index, same.iter().map(|link| link.weight).sum()));
             starts[vertex as usize + 1] += 1;
         }
         for vertex in 0..count {
@@ -136,13 +144,15 @@ impl Graph {
     pub(super) fn contract(&self, labels: &[u32], count: usize) -> Graph {
         let mut loads = vec![0; count];
         let mut edges = Vec::new();
-        let mut pulls = Vec::new();
+        let mut affinities = Vec::new();
         for (vertex, label) in labels.iter().copied().enumerate() {
             loads[label as usize] += self.loads[vertex];
-            let all = self.edges.of(vertex).map(|(other, weight)| (label, labels[other], weight));
-            edges.extend(all.filter(|(_, other, _)| *other != label));
-            pulls.extend(self.affinities.of(vertex).map(|(group, weight)| (label, group as u32, weight)));
+            let all = self.edges.of(vertex).map(|(other, weight)| Link { vertex: label, index: labels[other], weight });
+            edges.extend(all.filter(|link| link.index != label));
+            for (group, weight) in self.affinities.of(vertex) {
+                affinities.push(Link { vertex: label, index: group as u32, weight });
+            }
         }
-        Graph { loads, edges: AdjacencyLists::new(count, edges), affinities: AdjacencyLists::new(count, pulls) }
+        Graph { loads, edges: AdjacencyLists::new(count, edges), affinities: AdjacencyLists::new(count, affinities) }
     }
 }

@@ -20,7 +20,6 @@ pub struct HostCapacity<'a> {
 }
 
 impl<'a> HostCapacity<'a> {
-    /// The capacity according to a map.
     pub fn new(map: &'a ShardMap) -> HostCapacity<'a> {
         HostCapacity { map, moved_accounts: map.moved_accounts.iter().map(|tally| tally.count as usize).collect() }
     }

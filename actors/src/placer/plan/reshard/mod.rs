@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use graph::{AdjacencyLists, Graph, MOVE, TRANSACTION};
+use graph::{AdjacencyLists, Graph, Link, MOVE, TRANSACTION};
 pub use hosts::HostCapacity;
 
 use drachma_protocol::ids::{AccountId, GroupId};
@@ -38,8 +38,9 @@ pub struct TrafficSample {
 }
 
 impl TrafficSample {
-    /// Adds a transaction. A shard's [reserved account](drachma_protocol::placement::map::ShardMap::reserved) stands for its keys, which cannot move
-    /// alone, and the [first account of a name](drachma_protocol::model::TxnName::txn) for that name.
+    /// Adds a transaction. A shard's [reserved account](drachma_protocol::placement::map::ShardMap::reserved) stands
+    /// for its keys, which cannot move alone, and the [first account of a name](drachma_protocol::model::TxnName::txn)
+    /// for that name.
     pub fn push(&mut self, accounts: impl IntoIterator<Item = AccountId>) {
         let start = self.accounts.len();
         let accounts: SmallVec<[AccountId; 4]> = accounts.into_iter().collect();
@@ -56,12 +57,10 @@ impl TrafficSample {
         }
     }
 
-    /// The number of transactions.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether it has no transaction.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
@@ -91,7 +90,6 @@ pub struct ReshardProposal {
 /// What a plan does to some transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ReshardEffect {
-    /// The number of transactions.
     pub transactions: usize,
     /// The number that cross groups now.
     pub across_now: usize,
@@ -128,8 +126,9 @@ impl ReshardEffect {
             for (_, after) in &groups {
                 *loads.entry(*after).or_default() += 1;
             }
-            let now = groups.iter().any(|(group, _)| *group != groups[0].0);
-            let after = groups.iter().any(|(_, group)| *group != groups[0].1);
+            let (first_now, first_after) = groups.first().copied().unzip();
+            let now = groups.iter().any(|(group, _)| Some(*group) != first_now);
+            let after = groups.iter().any(|(_, group)| Some(*group) != first_after);
             effect.transactions += 1;
             effect.across_now += usize::from(now);
             effect.across_after += usize::from(after);
@@ -193,7 +192,8 @@ fn plan(
     let mut loads = vec![0; accounts.len()];
     let mut fixed = vec![0; groups.len()];
     let mut edges = Vec::new();
-    let mut pulls: Vec<_> = (0..).zip(&homes).map(|(vertex, home)| (vertex, *home as u32, MOVE)).collect();
+    let mut affinities: Vec<_> =
+        (0..).zip(&homes).map(|(vertex, home)| Link { vertex, index: *home as u32, weight: MOVE }).collect();
     for transaction in sample.transactions(range) {
         // A star around its first account, so that a long chain costs no more than its length.
         let centre =
@@ -201,18 +201,20 @@ fn plan(
         for account in transaction {
             if let Ok(vertex) = accounts.binary_search(account) {
                 loads[vertex] += 1;
-                let ends = centre.map(|centre| (centre, vertex as u32)).filter(|(one, other)| one != other);
-                edges.extend(ends.into_iter().flat_map(|(a, b)| [(a, b, TRANSACTION), (b, a, TRANSACTION)]));
+                if let Some(centre) = centre.filter(|centre| *centre != vertex as u32) {
+                    edges.push(Link { vertex: centre, index: vertex as u32, weight: TRANSACTION });
+                    edges.push(Link { vertex: vertex as u32, index: centre, weight: TRANSACTION });
+                }
             } else if let Some(group) = home(*account) {
                 fixed[group] += 1;
-                pulls.extend(centre.map(|centre| (centre, group as u32, TRANSACTION)));
+                affinities.extend(centre.map(|vertex| Link { vertex, index: group as u32, weight: TRANSACTION }));
             }
         }
     }
     let graph = Graph {
         loads,
         edges: AdjacencyLists::new(accounts.len(), edges),
-        affinities: AdjacencyLists::new(accounts.len(), pulls),
+        affinities: AdjacencyLists::new(accounts.len(), affinities),
     };
 
     // Choose a group for each account, and then a shard within that group.

@@ -24,6 +24,20 @@ pub(super) struct Partition {
     limit: u64,
 }
 
+/// The result of one limit on the size of clusters.
+struct Attempt {
+    partition: Partition,
+    /// The cluster of each vertex, below `count`.
+    clusters: Vec<u32>,
+    count: usize,
+}
+
+/// The effect of moving a unit.
+struct Trial {
+    gain: i64,
+    is_kept: bool,
+}
+
 /// Finds a group for each vertex. `homes` are the present ones, and `fixed` is each group's load that cannot move. At
 /// most `moves` vertices change their group.
 pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: usize) -> Vec<usize> {
@@ -32,16 +46,17 @@ pub(super) fn partition(graph: &Graph, homes: &[usize], fixed: &[u64], moves: us
     let empty = Partition { groups: Vec::new(), loads: fixed.to_vec(), limit };
     let attempt = |parts: u64| {
         let (clusters, count) = graph.cluster(limit / parts);
-        (empty.clone().solve(graph, &clusters, count, limit / parts), clusters, count)
+        Attempt { partition: empty.clone().solve(graph, &clusters, count, limit / parts), clusters, count }
     };
     // A difference of a hundredth is the noise of the sample.
-    let better = |kept: (Partition, _, _), next: (Partition, _, _)| {
-        let (overload, gain) = kept.0.quality(graph);
-        let other = next.0.quality(graph);
+    let better = |kept: Attempt, next: Attempt| {
+        let (overload, gain) = kept.partition.quality(graph);
+        let other = next.partition.quality(graph);
         if other > (overload, gain + gain / 100) { next } else { kept }
     };
-    let (Partition { groups: best, .. }, clusters, count) =
+    let Attempt { partition, clusters, count } =
         CLUSTERS_PER_GROUP.into_iter().map(attempt).reduce(better).expect("there are attempts");
+    let best = partition.groups;
     if best.iter().zip(homes).filter(|(group, home)| group != home).count() <= moves {
         return best;
     }
@@ -80,9 +95,9 @@ impl Partition {
     /// Greater for a better partition: the least overload first, then the greatest gain.
     fn quality(&self, graph: &Graph) -> (Reverse<u64>, u64) {
         let gain = |(vertex, group): (usize, &usize)| {
-            let pulls = graph.affinities.of(vertex).filter(|(other, _)| other == group);
+            let affinities = graph.affinities.of(vertex).filter(|(other, _)| other == group);
             let edges = graph.edges.of(vertex).filter(|(other, _)| *other < vertex && self.groups[*other] == *group);
-            pulls.chain(edges).map(|(_, weight)| weight).sum::<u64>()
+            affinities.chain(edges).map(|(_, weight)| weight).sum::<u64>()
         };
         (Reverse(self.loads.iter().copied().fold(self.limit, u64::max)), self.groups.iter().enumerate().map(gain).sum())
     }
@@ -158,8 +173,8 @@ impl Partition {
             Some((to, (tally.get(group) as f64 - tally.get(to) as f64) / load as f64))
         };
         let mut order: Vec<(usize, f64)> =
-            (0..graph.len()).filter_map(|vertex| Some((vertex, way_out(self, vertex)?.1))).collect();
-        order.sort_by(|one, other| one.1.total_cmp(&other.1));
+            (0..graph.len()).filter_map(|vertex| way_out(self, vertex).map(|(_, loss)| (vertex, loss))).collect();
+        order.sort_by(|(_, one), (_, other)| one.total_cmp(other));
         for (vertex, _) in &order {
             if let Some((to, _)) = way_out(self, *vertex) {
                 self.shift(graph, *vertex, to);
@@ -176,12 +191,12 @@ impl Partition {
         // A unit that does not fit, or gains nothing, may become worthwhile after others have moved.
         for _ in 0..PASSES {
             let rate =
-                |unit: Vec<_>| (self.try_moves(graph, &unit, &mut tally, false).0 as f64 / unit.len() as f64, unit);
+                |unit: Vec<_>| (self.try_moves(graph, &unit, &mut tally, false).gain as f64 / unit.len() as f64, unit);
             let mut rated: Vec<(f64, Vec<(usize, usize)>)> = units.drain(..).map(rate).collect();
-            rated.sort_by(|one, other| other.0.total_cmp(&one.0));
+            rated.sort_by(|(one, _), (other, _)| other.total_cmp(one));
             let before = moves;
             for (_, unit) in rated {
-                if unit.len() <= moves && self.try_moves(graph, &unit, &mut tally, true).1 {
+                if unit.len() <= moves && self.try_moves(graph, &unit, &mut tally, true).is_kept {
                     moves -= unit.len();
                 } else {
                     units.push(unit);
@@ -194,8 +209,8 @@ impl Partition {
     }
 
     /// The gain of some moves. They stay in effect if the caller wants to `keep` them, they gain something, and they
-    /// overload no group; the second value says whether they do.
-    fn try_moves(&mut self, graph: &Graph, unit: &[(usize, usize)], tally: &mut Tally, keep: bool) -> (i64, bool) {
+    /// overload no group.
+    fn try_moves(&mut self, graph: &Graph, unit: &[(usize, usize)], tally: &mut Tally, keep: bool) -> Trial {
         let before: Vec<(usize, u64)> =
             unit.iter().map(|(vertex, to)| (self.groups[*vertex], self.loads[*to])).collect();
         let mut gain = 0;
@@ -211,6 +226,6 @@ impl Partition {
                 self.shift(graph, *vertex, home);
             }
         }
-        (gain, is_kept)
+        Trial { gain, is_kept }
     }
 }

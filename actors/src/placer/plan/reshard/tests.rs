@@ -121,7 +121,8 @@ fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_ro
     let far: Vec<_> = born_in(&present, 2).take(2).collect();
     let accounts = [near[0], near[1], far[0], far[1]];
     present.hosts.insert(near[1], ShardId(1));
-    let edges = [(0, 1), (0, 2), (2, 3)].into_iter().flat_map(|(a, b)| [(a, b, 2), (b, a, 2)]).collect();
+    let link = |vertex, index| Link { vertex, index, weight: 2 };
+    let edges = [(0, 1), (0, 2), (2, 3)].into_iter().flat_map(|(a, b)| [link(a, b), link(b, a)]).collect();
     let graph = Graph {
         loads: vec![1; 4],
         edges: AdjacencyLists::new(4, edges),

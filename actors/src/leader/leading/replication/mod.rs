@@ -1,6 +1,7 @@
 //! Replicates a leader's log: appends entries, sends them to the followers, and determines which are chosen.
 //!
-//! This is the accept phase of Sequence Paxos (Haridi, Kroll and Carbone, 2020).
+//! This is the accept phase of Sequence Paxos (Haridi, Kroll and Carbone, 2020). [`send_accepts`] proposes the
+//! entries, and [`count_acceptances`] chooses them. This file synchronises the followers, and sends the heartbeats.
 //!
 //! # Invariants
 //!
@@ -8,16 +9,14 @@
 //! - A synchronisation reaches to the end of the log, so it includes every adopted entry.
 //! - The chosen length advances only when a quorum has acknowledged it under this ballot.
 
-use bytes::Bytes;
+mod count_acceptances;
+mod send_accepts;
+
 use drachma_protocol::ids::{Ballot, NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
-use drachma_protocol::message::command::{COMMAND_LIMIT, Entry, EntryContent};
-use drachma_protocol::message::paxos::{
-    Accept, Accepted, Acknowledged, ChosenEntries, Commit, Heartbeat, Missing, Prepare, Synchronise,
-};
+use drachma_protocol::message::paxos::{Acknowledged, ChosenEntries, Commit, Heartbeat, Prepare, Synchronise};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wire::codec::{Encode, to_vec_with_capacity};
 
 use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
@@ -26,23 +25,12 @@ use crate::paxos::window::LogWindow;
 use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::role::{Event, Timer};
 
-/// Enough for the fields of an entry besides its content.
-const ENTRY_HEAD_BYTES: usize = 64;
-/// Maximum size of an entry in bytes: its largest command, and its head.
-const ENTRY_LIMIT: usize = COMMAND_LIMIT + ENTRY_HEAD_BYTES;
 /// Maximum number of entries that are proposed but not chosen.
 const WINDOW_SLOTS: usize = 8;
 /// Maximum size in bytes of entries that are proposed but not chosen. A single entry is always allowed.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of chosen entries that the leader's own disk may lack. Beyond it the leader proposes nothing.
 const OWN_LAG_SLOTS: usize = 64;
-/// Size in bytes of the chosen entries kept in memory for followers that missed a message.
-const KEEP_BYTES: usize = 8 * 1024 * 1024;
-/// Time after which an idle leader sends the chosen length. A busy one includes it in the next entry.
-const COMMIT_AFTER: Span = Span::from_millis(2);
-/// Maximum number of entries resent to a follower at once, besides the size limit of a part. The follower requests more
-/// when it has these. This keeps the leader's steps short, however far a follower is behind.
-const RESEND_SLOTS: usize = 64;
 /// Maximum number and size in bytes of the entries that a successor or a new voter may lack.
 const NEAR_SLOTS: usize = 64;
 const NEAR_BYTES: usize = 8 * 1024 * 1024;
@@ -104,36 +92,6 @@ impl Replication {
         }
         let open = self.in_flight();
         open == 0 || (open < WINDOW_SLOTS && self.log.bytes_from(chosen) < WINDOW_BYTES)
-    }
-
-    /// Appends an entry to the log and sends it to the followers; returns its size in bytes.
-    pub(super) fn append(&mut self, content: EntryContent, cx: &mut Context<'_>) -> usize {
-        let is_first = matches!(content, EntryContent::LeaderStart(_));
-        assert!(self.is_serving() || is_first, "nothing is proposed before the first entry is applied");
-        let now = cx.common.now;
-        self.record_idle_disk(now);
-
-        // Entries use the group's format version, not this build's, so that every replica can read them.
-        let time = self.clock.log_time(now);
-        let date = self.clock.date(now);
-        let config = &cx.common.config;
-        let version = cx.common.membership.format_version().unwrap_or(config.initial_format);
-        let format = planted!(Bug::LeaderWritesOwnLevel => config.supported_format, else version);
-        let capacity = ENTRY_HEAD_BYTES + content.encoded_len();
-        let entry = Bytes::from(to_vec_with_capacity(&Entry { format, time, date, content }, capacity));
-        let slot = self.log.length();
-        let chosen = self.log.chosen();
-        let bytes = entry.len();
-        assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
-
-        self.log.append(entry.clone());
-        self.announced_chosen = chosen;
-        self.commit_at = None; // The entry carries the chosen length.
-        let accept = Accept { ballot: self.ballot, slot, chosen, entry };
-        for (node, _) in self.followers.iter().filter(|(_, follower)| follower.synchronised) {
-            cx.send(node, PaxosMessage::Accept(accept.clone()));
-        }
-        bytes
     }
 
     /// Synchronises a replica that has promised and has `chosen` entries. If it is far behind, it first fetches chosen
@@ -198,86 +156,6 @@ impl Replication {
         }
     }
 
-    /// Handles a follower's request for missing entries.
-    pub(super) fn on_missing(&mut self, node: NodeId, missing: &Missing, cx: &mut Context<'_>) {
-        if self.ballot != missing.ballot {
-            return;
-        }
-        let now = cx.common.now;
-        if self.followers.heard_from(node, missing.process_nonce, now).is_none() {
-            return self.prepare_late(node, cx); // It has not promised, or has restarted since.
-        }
-        if self.followers.is_resent(node, missing.from, now) {
-            return;
-        }
-        let mut until = missing.from.next();
-        if !missing.synchronised {
-            self.synchronise(node, missing.from, cx);
-        } else if missing.from < self.log.start() {
-            self.hint_chosen(node, missing.from, cx);
-        } else {
-            until = until.max(self.resend(node, missing.from, cx));
-        }
-        self.followers.on_resent(node, missing.from..until, now);
-    }
-
-    /// Resends entries; returns the position after the last.
-    fn resend(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) -> Slot {
-        let until = self.log.length().min(from.plus(RESEND_SLOTS));
-        let entries = self.log.entries_from(from, until, PART_BYTES);
-        let until = from.plus(entries.len());
-        for (index, entry) in entries.into_iter().enumerate() {
-            let ballot = self.ballot;
-            let chosen = self.log.chosen();
-            cx.send(node, PaxosMessage::Accept(Accept { ballot, slot: from.plus(index), chosen, entry }));
-        }
-        until
-    }
-
-    /// Handles a follower's acknowledgement. Returns whether it counts.
-    pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, cx: &mut Context<'_>) -> bool {
-        // An acknowledgement under another ballot is for another log, even if the length is the same.
-        if self.ballot != accepted.ballot {
-            return false;
-        }
-        let now = cx.common.now;
-        let length = self.log.length();
-        if accepted.length > length {
-            cx.effects.notice(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
-            return false;
-        }
-        let counts = self.followers.on_accepted(node, accepted, now);
-        if counts && node == cx.common.config.node {
-            self.written_at = now;
-        }
-        counts
-    }
-
-    /// Raises the chosen length to what a quorum has accepted. Returns whether it has changed.
-    ///
-    /// Every later candidate hears from at least one replica of this quorum, and so adopts these entries. That holds
-    /// for adopted entries too, because synchronisation has accepted them again under this ballot.
-    pub(super) fn choose(&mut self, cx: &mut Context<'_>) -> bool {
-        let chosen = self.followers.accepted_by_quorum(&cx.common.membership);
-        if chosen <= self.log.chosen() {
-            return false;
-        }
-        self.log.choose(chosen);
-        self.commit_at.get_or_insert(cx.common.now + COMMIT_AFTER);
-        self.send_commit(cx.common.config.node, cx);
-        self.trim();
-        true
-    }
-
-    /// Frees entries that no follower needs from memory.
-    fn trim(&mut self) {
-        let everywhere = self.followers.iter().map(|(_, follower)| follower.accepted).min().unwrap_or_default();
-        self.log.trim(everywhere, 0);
-        let chosen = self.log.chosen();
-        self.log.trim(chosen, KEEP_BYTES);
-    }
-
-    /// Sends the chosen length to a replica.
     pub(super) fn send_commit(&self, node: NodeId, cx: &mut Context<'_>) {
         let commit = Commit { ballot: self.ballot, chosen: self.log.chosen() };
         cx.send(node, PaxosMessage::Commit(commit));
@@ -358,7 +236,6 @@ impl Replication {
         }
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.ballot <= common.ballots.highest, "`highest` includes this node's ballot");
         let is_unannounced = self.announced_chosen < self.log.chosen();

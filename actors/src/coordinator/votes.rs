@@ -1,15 +1,23 @@
-//! A transaction attempt: collects the votes, and derives the verdict.
+//! Counts the votes on an attempt, and proposes the verdict. A vote counts only for the attempt that it names.
 //!
 //! An attempt commits only if every participant has voted yes. It may be aborted at any time before its decision,
 //! because an abort gives the transaction's id no outcome.
 
-use drachma_ledger::commit::votes::add_group_replies;
-use drachma_protocol::ids::Attempt;
-use drachma_protocol::message::command::Verdict;
-use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::model::OperationReply;
+use drachma_ledger::commit::votes::{add_group_replies, owns_left_key};
+use drachma_ledger::merge_replies;
+use drachma_protocol::ids::{Attempt, GroupId, TxnId};
+use drachma_protocol::message::address::Address;
+use drachma_protocol::message::bundle::{STEPS_LIMIT, TxnBundleReply};
+use drachma_protocol::message::command::{Command, Decide, Verdict};
+use drachma_protocol::message::txn::{Inquire, Vote, VoteKind};
+use drachma_protocol::model::{Operation, OperationReply, REPLIES_LIMIT, Reason, Reply};
+use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Moment, Time};
 use smallvec::{SmallVec, smallvec};
+
+use super::large::reserve_reply_memory;
+use super::serving::ServingCoordinator;
+use crate::two_phase_commit::role::{Context, ignore};
 
 /// An attempt from its proposal to its decision.
 ///
@@ -74,7 +82,6 @@ impl AttemptState {
         }
     }
 
-    /// The verdict that follows from the votes, if any.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         // A `Decide` that is applied before its `Begin` would have no effect.
         if !self.begun {
@@ -106,7 +113,6 @@ impl AttemptState {
         rejection.map_or(Verdict::Abort, Verdict::Reject)
     }
 
-    /// The reason for the abort.
     pub(super) fn cause(&self) -> AbortCause {
         let any = |kind| self.votes.contains(&Some(kind));
         if any(VoteKind::Denied) {
@@ -117,6 +123,112 @@ impl AttemptState {
             AbortCause::Busy
         } else {
             AbortCause::Retry
+        }
+    }
+}
+
+impl ServingCoordinator {
+    /// Handles a vote of another group.
+    pub(super) fn on_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
+        self.counter = self.counter.max(vote.counter);
+        let Some(txn) = self.txns.get(&vote.txn).filter(|txn| txn.current.is_some()) else {
+            return self.on_stray_vote(from, vote, cx);
+        };
+
+        // A yes vote for an earlier attempt proves nothing, because that attempt's abort releases what it has reserved.
+        let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
+        let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
+        if is_current && txn.others().any(|group| group == vote.group) {
+            self.take_vote(vote.txn, vote.group, vote.vote, vote.at, vote.values.clone(), cx);
+        } else {
+            self.on_stray_vote(from, vote, cx);
+        }
+    }
+
+    /// Handles the votes and acknowledgements that a group has bundled.
+    pub(super) fn on_bundle_reply(&mut self, from: Address, reply: &TxnBundleReply, cx: &mut Context<'_>) {
+        if reply.count() > STEPS_LIMIT {
+            return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
+        }
+        self.peers.on_leader_message(reply.group, from.node, cx);
+        for vote in reply.votes() {
+            self.on_vote(from, &vote, cx);
+        }
+        for key in &reply.resolved {
+            self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
+        }
+        for (txn, _) in &reply.waiting {
+            self.defer(*txn, cx);
+        }
+    }
+
+    /// Counts a group's vote for the current attempt, and proposes the verdict if that settles it.
+    pub(super) fn take_vote(
+        &mut self,
+        id: TxnId,
+        group: GroupId,
+        vote: VoteKind,
+        at: Moment,
+        values: Vec<OperationReply>,
+        cx: &mut Context<'_>,
+    ) {
+        // An attempt may be aborted at any time before its decision, whatever the votes are.
+        let vote = if reserve_reply_memory(self, id, group, &values) { vote } else { VoteKind::Expired };
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(current) = &mut txn.current else { return };
+        let Some(position) = txn.participants.groups().position(|other| other == group) else { return };
+        if vote == VoteKind::Yes && !values.is_empty() {
+            let action = &txn.action;
+            let shards = txn.participants.shards_of(group);
+            current.add_replies(position, values, |operation| owns_left_key(action, operation, shards, &cx.shared.map));
+        }
+        current.vote(position, vote);
+        current.at = current.at.latest(at);
+        self.propose_decision(id);
+    }
+
+    pub(super) fn propose_decision(&mut self, id: TxnId) {
+        planted!(Bug::BundleEndsTogether => if super::planted::awaits_others(self, id) { return }, else {});
+        let Some(txn) = self.txns.get_mut(&id) else { return };
+        let Some(current) = &mut txn.current else { return };
+        if current.proposed.is_some() {
+            return;
+        }
+        let Some(mut verdict) = current.verdict() else { return };
+        assert!(current.begun, "a decision never overtakes its Begin");
+
+        // Replies can only be checked once all groups have sent theirs, so they may still turn a commit down.
+        let mut replies = Vec::new();
+        let with_replies =
+            txn.action.transaction().filter(|transaction| transaction.operations.iter().any(Operation::has_reply));
+        if let (Verdict::Commit, Some(transaction)) = (verdict, with_replies) {
+            replies = merge_replies(transaction, std::mem::take(&mut current.answers));
+            if !transaction.matches_replies(&replies) {
+                verdict = Verdict::Abort; // A participant's replies are incomplete.
+            } else if replies.iter().map(Reply::bytes).sum::<usize>() > REPLIES_LIMIT {
+                verdict = Verdict::Reject(Reason::TooLarge.into());
+            }
+            if verdict != Verdict::Commit {
+                replies.clear();
+            }
+        }
+
+        current.proposed = Some(verdict);
+        self.proposals.push(Command::Decide(Decide {
+            txn: id,
+            attempt: current.attempt,
+            verdict,
+            at: current.at,
+            replies,
+        }));
+    }
+
+    /// Handles a vote on an attempt that is not in progress. A yes vote counts as an inquiry, unless the decision is on
+    /// its way.
+    fn on_stray_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
+        if vote.vote == VoteKind::Yes && !self.decisions.was_announced((vote.txn, vote.attempt)) {
+            let inquire = Inquire { txn: vote.txn, attempt: vote.attempt, group: vote.group };
+            self.on_inquire(from, &inquire, cx);
         }
     }
 }

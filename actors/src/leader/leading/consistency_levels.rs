@@ -19,8 +19,8 @@ use crate::role::{Effects, Timer};
 pub(super) enum AckLevel {
     /// The result of its command.
     Result,
-    /// The result with the group's position, or less; at level `all`, at this time at the latest.
-    At(Level, Time),
+    /// The result with the group's position, or less. At level `all`, it is sent at `until` at the latest.
+    At { level: Level, until: Time },
 }
 
 /// Three quarters of the way to a deadline. The leader then reports that a level is not met while the client still
@@ -32,11 +32,17 @@ pub(super) fn level_deadline(now: Time, deadline: Span) -> Time {
 /// Responses sent when every replica has accepted the log up to a slot, or at their deadline.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingAcks {
-    // The second number distinguishes those for the same slot.
-    waiting: BTreeMap<(Slot, u64), PendingAck>,
-    deadlines: BTreeSet<(Time, (Slot, u64))>,
+    waiting: BTreeMap<AckKey, PendingAck>,
+    deadlines: BTreeSet<(Time, AckKey)>,
     last: u64,
     position_requests: UsageByUser<UserName>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct AckKey {
+    slot: Slot,
+    // Distinguishes the responses that wait for the same slot.
+    number: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -50,22 +56,18 @@ struct PendingAck {
 enum AckRequest {
     /// A command with this result.
     Write(WriteResult),
-    /// The group's position, by this user.
     Position(Option<UserName>),
 }
 
 impl PendingAcks {
-    /// The requests for the group's position.
     pub(super) fn position_requests(&self) -> &UsageByUser<UserName> {
         &self.position_requests
     }
 
-    /// The next deadline of a response.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// The waiting clients.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
         self.waiting.into_values().map(|ack| ack.origin)
     }
@@ -79,7 +81,7 @@ impl PendingAcks {
         chosen: Slot,
         effects: &mut Effects,
     ) {
-        let AckLevel::At(level, until) = ack_level else { return effects.reply(origin, response) };
+        let AckLevel::At { level, until } = ack_level else { return effects.reply(origin, response) };
         let result = match response {
             Response::Transfers(_) | Response::Transaction(_) if level == Level::Any => {
                 WriteResult::Accepted(Nothing {})
@@ -106,14 +108,14 @@ impl PendingAcks {
 
     fn wait(&mut self, slot: Slot, ack: PendingAck) {
         self.last += 1;
-        let key = (slot, self.last);
+        let key = AckKey { slot, number: self.last };
         assert!(self.deadlines.insert((ack.until, key)), "each response has its own number");
         self.waiting.insert(key, ack);
     }
 
     /// Sends the responses that waited for this length, which every replica has accepted.
     pub(super) fn on_accepted(&mut self, everywhere: Slot, effects: &mut Effects) {
-        while let Some((key, _)) = self.waiting.first_key_value().filter(|(key, _)| key.0 <= everywhere) {
+        while let Some((key, _)) = self.waiting.first_key_value().filter(|(key, _)| key.slot <= everywhere) {
             let key = *key;
             self.end(key, true, effects);
         }
@@ -127,10 +129,10 @@ impl PendingAcks {
         }
     }
 
-    fn end(&mut self, key: (Slot, u64), level_met: bool, effects: &mut Effects) {
+    fn end(&mut self, key: AckKey, level_met: bool, effects: &mut Effects) {
         let ack = self.waiting.remove(&key).expect("a response waits until it is sent");
         assert!(self.deadlines.remove(&(ack.until, key)), "every waiting response has a deadline");
-        let slot = key.0;
+        let slot = key.slot;
         let response = match ack.request {
             AckRequest::Write(result) => Response::Written(WriteDone { result, slot, level_met }),
             AckRequest::Position(user) => {
@@ -141,7 +143,6 @@ impl PendingAcks {
         effects.reply(ack.origin, response);
     }
 
-    /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
         assert_eq!(self.waiting.len(), self.deadlines.len(), "every waiting response has a deadline");
     }
