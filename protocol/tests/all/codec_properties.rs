@@ -1,6 +1,7 @@
 //! Property tests of the codec: every value can be decoded from its encoding, and everything that decodes has exactly
 //! that encoding, apart from the fields that a tolerant message may lack or have in addition.
 
+use drachma_protocol::ids::{Ballot, ReplicaId};
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
@@ -37,7 +38,8 @@ outside! {
     Request: Request { call: Call::Map(_) | Call::Operator(_), .. },
     Response: Response::Map(_) | Response::Operator(_),
     Hello: _, Welcome: _, Goodbye: _,
-    Entry, TxnMessage, PaxosMessage, WalRecord, Vec<Transfer>, Vec<NewAccount>,
+    TxnMessage: TxnMessage::Call(_) | TxnMessage::Answer(_),
+    Entry, PaxosMessage, WalRecord, Vec<Transfer>, Vec<NewAccount>,
 }
 
 /// Decodes `bytes` as a `T`, which must either fail, or return a value with exactly this encoding, unless it is
@@ -167,27 +169,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn requests_come_back(value in values::request(), changes in vec(change(), 1..4)) {
+    fn requests_come_back(value in values::of::<Request>(), changes in vec(change(), 1..4)) {
         round_trips(&value, &changes)?;
     }
 
     #[test]
-    fn responses_come_back(value in values::response(), changes in vec(change(), 1..4)) {
+    fn responses_come_back(value in values::of::<Response>(), changes in vec(change(), 1..4)) {
         round_trips(&value, &changes)?;
     }
 
     #[test]
-    fn entries_come_back(value in values::entry(), changes in vec(change(), 1..4)) {
+    fn entries_come_back(value in values::of::<Entry>(), changes in vec(change(), 1..4)) {
         round_trips(&value, &changes)?;
     }
 
     #[test]
-    fn transaction_messages_come_back(value in values::txn_message(), changes in vec(change(), 1..4)) {
+    fn transaction_messages_come_back(value in values::of::<TxnMessage>(), changes in vec(change(), 1..4)) {
         round_trips(&value, &changes)?;
     }
 
     #[test]
-    fn paxos_messages_come_back(value in values::paxos_message(), changes in vec(change(), 1..4)) {
+    fn paxos_messages_come_back(value in values::of::<PaxosMessage>(), changes in vec(change(), 1..4)) {
         // The values cannot be compared, but their bytes can.
         let bytes = to_vec(&value);
         prop_assert!(reads_soundly::<PaxosMessage>(&bytes)?);
@@ -200,9 +202,9 @@ proptest! {
 
     #[test]
     fn the_beginning_of_a_connection_comes_back(
-        hello in values::hello(),
-        welcome in values::welcome(),
-        goodbye in values::goodbye(),
+        hello in values::of::<Hello>(),
+        welcome in values::of::<Welcome>(),
+        goodbye in values::of::<Goodbye>(),
         changes in vec(change(), 1..4),
     ) {
         round_trips(&hello, &changes)?;
@@ -232,7 +234,7 @@ proptest! {
 
     #[test]
     fn a_frame_in_pieces_is_told_once_its_length_and_the_guard_are_there(
-        value in values::request(),
+        value in values::of::<Request>(),
         correlation in any::<u64>(),
     ) {
         let mut bytes = Vec::new();
@@ -295,7 +297,7 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
     let content = EntryContent::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     let entry = to_vec(&Entry { format: FORMAT, time, date: drachma_protocol::time::Date(u64::MAX), content });
     let slot = drachma_protocol::ids::Slot(u64::MAX);
-    let ballot = values::largest_ballot();
+    let ballot = Ballot { round: u64::MAX, replica: ReplicaId(u32::MAX) };
     let accept = PaxosMessage::Accept(Accept { ballot, slot, chosen: slot, entry: entry.into() });
     let mut bytes = Vec::new();
     frame::encode(&mut bytes, frame::NEWEST, FrameKind::Paxos, u64::MAX, &accept);

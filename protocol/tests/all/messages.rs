@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Attempt, Ballot, TxnId};
+use drachma_protocol::ids::{Age, Attempt, Ballot, BundleId, MoveId, TxnId};
 use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
-use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
+use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark, LogStart};
+use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
+use drachma_protocol::message::address::Address;
+use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply};
 use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysRequest, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, RowsPage,
     RowsRequest, ShardKeys, StreamOrigin,
@@ -19,7 +22,10 @@ use drachma_protocol::message::client::{
     PingCall, PingDone, QueryCall, QueryDone, ReadCall, ReadDone, RefusalReason, Refused, Request, Response,
     TransactionDone, TransactionItem, TransactionsDone, TransfersDone, VersionedReply,
 };
-use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
+use drachma_protocol::message::command::{
+    Begin, Bundle, BundleEnd, BundleGrants, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry,
+    EntryContent, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Submission, Verdict,
+};
 use drachma_protocol::message::cut::{
     CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, GroupPosition, KeysCheck,
     StateCheck, TrialBalance, TrialBalanceRequest,
@@ -40,9 +46,11 @@ use drachma_protocol::message::members::{
     ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, CopyProgress, FinalizeUpgradeCall,
     FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
-use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus};
+use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, Pressure};
 use drachma_protocol::message::moves::{
-    AccountMove, AccountOrder, AccountSkipReason, CancelReason, Destination, MoveAction, MoveOrder, OrderResult,
+    AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyProgress as MoveProgress, CopyState, Destination,
+    Handover, HistoryCursor, HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOffer, MoveOrder,
+    MovePiece, MoveSeal, OrderResult, ShardSummary, StreamId,
 };
 use drachma_protocol::message::operator::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall,
@@ -54,17 +62,26 @@ use drachma_protocol::message::operator::{
     ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RunningClosing, ShardStatus, ShardsPage,
     StuckClosing, Totals,
 };
+use drachma_protocol::message::paxos::{
+    Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
+    FetchSnapshot, FilePiece, Heartbeat, HeartbeatAck, HistoryRows, Missing, PreVoteReply, PreVoteRequest,
+    Prepare as PaxosPrepare, Promise, ReadIndex, ReadIndexReply, Refused as PaxosRefused, RollbackEvidence,
+    SnapshotPiece, StartElection, StateDigest, Synchronise,
+};
 use drachma_protocol::message::placer::{
-    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
-    StepWait,
+    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, InternalAnswer,
+    PlacementCall, PlacementPage, StepWait,
 };
 use drachma_protocol::message::report::{
     BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass, SortedPage,
     SortedPass,
 };
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
+use drachma_protocol::message::txn::{
+    BundleEnded, BundleRefusal, BundleVote, Inquire, LogPosition, MovedAccountsRequest, Ping, Probe, ProbeReply,
+    Redirect, Relay, Reminder, Resolved, Vote, VoteKind,
+};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
-use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
     Account, AccountControls, Action, Add, AppliedUpdate, BATCH_LIMIT, Balance, BalanceCondition, BalancesAt,
     CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, LedgerSetting,
@@ -81,9 +98,10 @@ use drachma_protocol::model::{
     Decision, HeldCondition, Label, LedgerDefinition, Naming, Record, RecordReply, RefundProof, RefundedLeg,
     RejectionCause, StatementEntry,
 };
+use drachma_protocol::model::{EncodedAction, MemberRole, OperationReply};
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::account_locations::{Location, MovedAccountList};
-use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, NodeMarker};
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder, CatalogResult, EventAdvance, NodeMarker};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
@@ -96,18 +114,18 @@ use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHAR
 use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::time::DateBasis;
-use drachma_protocol::wire::codec::Nothing;
+use drachma_protocol::wire::codec::{Decode, Nothing, from_slice, to_vec};
 use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
-fn page() -> String {
+pub(crate) fn page() -> String {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/wire-protocol.md");
     std::fs::read_to_string(path).unwrap()
 }
 
 /// The definitions on the page and in `layouts.txt`: the text before and after `=`, which may span several lines.
-fn definitions(page: &str) -> BTreeMap<String, String> {
+pub(crate) fn definitions(page: &str) -> BTreeMap<String, String> {
     let mut definitions = BTreeMap::new();
     let blocks = page.split("```wire\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     for block in blocks.chain([include_str!("../layouts.txt")]) {
@@ -128,7 +146,7 @@ fn definitions(page: &str) -> BTreeMap<String, String> {
 }
 
 /// The fields of a record, as `name: type`.
-fn fields(definition: &str) -> Vec<(&str, &str)> {
+pub(crate) fn fields(definition: &str) -> Vec<(&str, &str)> {
     let inner = definition.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap();
     let fields = inner.split(", ").flat_map(|fields| fields.split("; ")).filter(|field| !["", "..."].contains(field));
     fields.map(|field| field.split_once(": ").unwrap()).collect()
@@ -141,7 +159,7 @@ fn cases(definition: &str) -> Vec<(String, u64)> {
         let (number, name) = case.trim().split_once(' ').unwrap();
         (name.split(':').next().unwrap().to_owned(), number.parse().unwrap())
     };
-    cases.split('|').filter(|case| case.trim() != "or a Reason").map(case).collect()
+    cases.split('|').filter(|case| !case.trim().starts_with("or a ")).map(case).collect()
 }
 
 /// The rows of the table under `heading`: name, number, and the other cells.
@@ -162,6 +180,12 @@ fn owned(kinds: &[(&str, u64)]) -> Vec<(String, u64)> {
 
 fn named<T: std::fmt::Debug>(all: &[(T, u64)]) -> Vec<(String, u64)> {
     all.iter().map(|(value, tag)| (format!("{value:?}"), *tag)).collect()
+}
+
+fn assert_tags_decode_to_their_names<T: Decode + std::fmt::Debug>(definition: &str) {
+    for (name, tag) in cases(definition) {
+        assert_eq!(format!("{:?}", from_slice::<T>(&to_vec(&tag)).unwrap()), name);
+    }
 }
 
 /// The field names of a type that derives `Deserialize`, captured by a deserializer that only records them.
@@ -331,7 +355,38 @@ fn every_definition_matches_the_code() {
     assert_eq!(cases(&definitions["LineKey"]), owned(&[("Chart", 1), ("Code", 2), ("Name", 3), ("Unassigned", 4)]));
     checked.insert("LineKey".to_owned());
     choices!(definitions, checked, owned, KINDS: Action);
-    choices!(definitions, checked, owned, KINDS: PaxosMessage, TxnMessage);
+    records!(definitions, checked:
+        Age, BundleId, MoveId, LogStart, RememberedAck, TxnBundle, TxnBundleReply, Prepare, Resolve, Bundle, BundleEnd,
+        LeaderStart, BundleGrants, Submission, Begin, Decide, Forget, ReadCommand, Cancel, MoveOffer, MovePiece,
+        MoveEnd, MoveProgress, StreamId, HistoryCursor, MoveSeal, HostRefusal, Handover, ShardSummary, PreVoteRequest,
+        PreVoteReply, PaxosPrepare, Promise, Synchronise, Accept, Accepted, Commit, Heartbeat, HeartbeatAck,
+        PaxosRefused, Missing, FetchChosen, ChosenEntries, StartElection, FetchSnapshot, SnapshotPiece, ReadIndex,
+        ReadIndexReply, FetchRows, HistoryRows, ClaimsUpdate, FetchFile, FilePiece, RollbackEvidence, Acknowledged,
+        StateDigest, InternalAnswer, Vote, Resolved, Inquire, Redirect, Probe, ProbeReply, BundleVote, BundleEnded,
+        Ping, Relay, LogPosition, Reminder, MovedAccountsRequest, EncodedAction, OperationReply, EventAdvance
+    );
+    choices!(definitions, checked, owned, KINDS:
+        EntryContent, Command, MoveMessage, MoveCommand, PaxosMessage, TxnMessage, CatalogCommand
+    );
+    choices!(definitions, checked, named, ALL: Pressure, CopyState);
+    // These are tuples in the code, or are encoded by hand. No two of their fields have the same type, so the draws in
+    // `values.rs` notice a change of their order.
+    let unnamed = "TxnAttempt ItemVerdict MoveEnded ShardAt NumberedCatalogCommand GrantChange NumberedMoveOrder \
+        MoveCommit MoveCancellation NumberedAccountOrder MoveSkip AuthoredOrder AuthoredAccessList LedgerDifference \
+        StepChange ItemRefusal Participant RelocatedAccount BlamedReason Participants InternalCall PlacerCall \
+        CloserCall DataCall MarkedNode";
+    checked.extend(unnamed.split(' ').map(str::to_owned));
+    // These are encoded by hand, too.
+    assert_tags_decode_to_their_names::<Verdict>(&definitions["Verdict"]);
+    assert_tags_decode_to_their_names::<VoteKind>(&definitions["VoteKind"]);
+    assert_tags_decode_to_their_names::<BundleRefusal>(&definitions["BundleRefusal"]);
+    for (name, tag) in cases(&definitions["RoleKind"]) {
+        let Address { node, group, role } = from_slice(&to_vec(&(1u8, 2u8, tag))).unwrap();
+        assert_eq!((node.0, group.0, format!("{role:?}")), (1, 2, name));
+    }
+    let entry: Entry = from_slice(&[0x94, 1, 2, 3, 0x92, 2, 0x90]).unwrap();
+    assert_eq!((entry.format, entry.time.0, entry.date.0), (1, 2, 3));
+    checked.extend(["Verdict", "VoteKind", "BundleRefusal", "RoleKind", "Address", "Entry"].map(str::to_owned));
     records!(definitions, checked: Expire);
     assert_eq!(definitions["BucketCount"], "[bucket: u8, count: u64]");
     checked.insert("BucketCount".to_owned());

@@ -25,25 +25,18 @@ use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameKind};
 use drachma_protocol::wire::hex::from_hex;
-use proptest::strategy::{Strategy, ValueTree};
-use proptest::test_runner::TestRunner;
 
 use crate::values;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const FILE: &str = "peer-vectors.txt";
 /// Enough arbitrary values that the rarest kind is among them.
-const DRAWS: usize = 4000;
+const DRAWS: u64 = 4000;
 /// Samples of each kind. One alone would leave many optional parts out.
 const SAMPLES: usize = 3;
 
 /// The name of a kind, such as `Txn/Move/Offer`, and the bytes of a frame or an entry.
 type Sample = (String, Vec<u8>);
-
-fn draw<S: Strategy>(strategy: S) -> impl Iterator<Item = S::Value> {
-    let mut runner = TestRunner::deterministic();
-    (0..DRAWS).map(move |_| strategy.new_tree(&mut runner).unwrap().current())
-}
 
 fn framed(name: String, message: &PeerMessage) -> Sample {
     let (group, roles) = match message {
@@ -120,9 +113,9 @@ fn document() -> String {
     let paxos_sample =
         |message: PaxosMessage| framed(format!("Paxos/{}", message.kind()), &PeerMessage::Paxos(message));
     let mut samples = Vec::from(map_samples());
-    samples.extend(draw(values::paxos_message()).map(paxos_sample));
-    samples.extend(draw(values::txn_message()).map(txn_sample));
-    samples.extend(draw(values::entry()).flat_map(entry_samples));
+    samples.extend((0..DRAWS).map(values::draw).map(paxos_sample));
+    samples.extend((0..DRAWS).map(values::draw).map(txn_sample));
+    samples.extend((0..DRAWS).map(values::draw).flat_map(entry_samples));
     let mut kinds: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
     for (name, bytes) in samples {
         kinds.entry(name).or_default().push(bytes);
@@ -180,7 +173,7 @@ fn the_peer_vectors_have_every_kind_of_message_and_command() {
         FrameKind::ALL.into_iter().filter(|kind| *kind >= FrameKind::Paxos).map(|kind| format!("{kind:?}"));
     for name in cases.chain(peer_frames) {
         let is_one = |line: &str| line.strip_prefix(name.as_str()).is_some_and(|rest| rest.starts_with([' ', '/']));
-        assert!(text.lines().any(is_one), "no {name} is drawn; add it in protocol/tests/all/values/");
+        assert!(text.lines().any(is_one), "no {name} is drawn; define it in protocol/tests/layouts.txt");
     }
 
     if std::env::var_os("UPDATE_GOLDEN").is_some_and(|value| value == "1") {

@@ -4,8 +4,8 @@
 //! `0xc0` is nil, and a byte below 128 is that number.
 
 use drachma_protocol::ids::{Ballot, ClusterId, GroupId, NodeId, ReplicaId};
-use drachma_protocol::message::client::{MapDone, NodeAddress};
-use drachma_protocol::message::hello::{Caller, Hello, Welcome};
+use drachma_protocol::message::client::{MapDone, NodeAddress, Response};
+use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Welcome};
 use drachma_protocol::message::operator::{
     ActorStatus, Counter, LeaderPhase, LeaderStatus, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
@@ -207,16 +207,17 @@ proptest! {
 
     #[test]
     fn every_tolerant_message_may_grow(
-        hello in values::hello(),
-        welcome in values::welcome(),
-        goodbye in values::goodbye(),
-        map in values::map_done(),
-        call in values::operator_call(),
-        answer in values::operator_answer(),
-        field in values::response(),
+        hello in values::of::<Hello>(),
+        welcome in values::of::<Welcome>(),
+        goodbye in values::of::<Goodbye>(),
+        map in values::of::<MapDone>(),
+        call in values::of::<OperatorCall>(),
+        answer in values::of::<OperatorAnswer>(),
+        field in values::of::<Response>(),
     ) {
         let field = to_vec(&field);
-        may_grow(&hello, 0, &field)?;
+        // Without a token, the new field would take its place.
+        may_grow(&Hello { token: Some(hello.token.unwrap_or_default()), ..hello }, 0, &field)?;
         may_grow(&welcome, 0, &field)?;
         may_grow(&goodbye, 0, &field)?;
         may_grow(&map, 0, &field)?;
