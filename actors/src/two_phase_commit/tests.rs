@@ -8,7 +8,6 @@
 
 mod bundles;
 mod memory;
-mod model;
 mod parse;
 mod paths;
 mod show;
