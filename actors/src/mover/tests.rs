@@ -461,7 +461,7 @@ macro_rules! scripts {
         fn $name() {
             let mut world = World::new(&map());
             crate::golden::script(
-                concat!("txn/mover/scripts/", stringify!($name), ".txt"),
+                concat!("mover/scripts/", stringify!($name), ".txt"),
                 |_, line| world.command(line)
             );
         }

@@ -130,7 +130,7 @@ impl RoleFixture {
 
 fn play(name: &str) {
     let mut fixture = None;
-    golden::script(&format!("txn/scripts/{name}.txt"), |mark, command| match &mut fixture {
+    golden::script(&format!("two_phase_commit/scripts/{name}.txt"), |mark, command| match &mut fixture {
         None => {
             fixture = Some(RoleFixture::new(command));
             Vec::new()
@@ -146,7 +146,7 @@ macro_rules! scripts {
         #[test]
         fn every_script_is_played() {
             let played: BTreeSet<String> = [$(stringify!($name)),+].map(str::to_owned).into();
-            let found: BTreeSet<String> = golden::names("txn/scripts").into_iter().collect();
+            let found: BTreeSet<String> = golden::names("two_phase_commit/scripts").into_iter().collect();
             assert_eq!(played, found);
         }
     };
