@@ -1,7 +1,6 @@
 //! Tests that no input from other nodes makes a role panic or gets malformed entries into a log.
 
 use bytes::Bytes;
-use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
     AccountId, Attempt, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, ReplicaId, ShardGeneration, Slot,
     TransferId, TxnId,
@@ -25,41 +24,22 @@ use drachma_protocol::wire::codec::to_vec;
 use crate::coordinator::Coordinator;
 use crate::leader::{Leader, LeaderConfig};
 use crate::participant::Participant;
+use crate::paxos::testing::lone_config;
 use crate::replica::{Replica, ReplicaConfig};
 use crate::role::{Effect, Effects, Input, Message, Role};
+use crate::testing::step;
 use crate::two_phase_commit::TxnConfig;
 
 const GROUP: GroupId = GroupId(1);
 const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(2) };
+const REPLICA: Address = Address { node: NodeId(1), group: GROUP, role: RoleKind::Replica };
 
 fn replica() -> Replica {
     replica_of(RecoveredLog { promise: BALLOT, ..RecoveredLog::default() })
 }
 
 fn replica_of(recovered: RecoveredLog) -> Replica {
-    let range = AccountRange { first: AccountId(1), last: AccountId(10) };
-    let map = ShardMap::new(Layout::Range(vec![range]), vec![GROUP]);
-    let genesis = Genesis {
-        group: GROUP,
-        map,
-        accounts: 10,
-        initial_balance: 10,
-        limits: LedgerLimits::default(),
-        ancestors: Vec::new(),
-    };
-    let config = ReplicaConfig {
-        node: NodeId(1),
-        group: GROUP,
-        founders: vec![NodeId(1), NodeId(2), NodeId(3)],
-        has_fixed_founders: false,
-        incarnation: Incarnation(1),
-        genesis,
-        snapshot_every: u64::MAX,
-        parts: 16,
-        seed: 7,
-        supported_format: FORMAT,
-    };
-    Replica::new(config, recovered)
+    Replica::new(ReplicaConfig { founders: vec![NodeId(1), NodeId(2), NodeId(3)], seed: 7, ..lone_config() }, recovered)
 }
 
 /// Passes a message from the leader on node 2, then a turn; returns the reported events.
@@ -68,11 +48,8 @@ fn deliver(replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
 }
 
 fn deliver_from(node: u16, replica: &mut Replica, message: PaxosMessage) -> Vec<&'static str> {
-    let address = |node| Address { node: NodeId(node), group: GROUP, role: RoleKind::Leader };
-    let mut effects = Effects::new(Address { role: RoleKind::Replica, ..address(1) });
-    replica.step(Time(0), Input::Message { from: address(node), message: Message::Paxos(message) }, &mut effects);
-    replica.step(Time(0), Input::Turn, &mut effects);
-    let traces = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
+    let input = Input::Message { from: Address { node: NodeId(node), ..LEADER }, message: Message::Paxos(message) };
+    let traces = step(replica, REPLICA, Time(0), [input, Input::Turn]).into_iter().filter_map(|effect| match effect {
         Effect::Trace(trace) => Some(trace.name()),
         _ => None,
     });
@@ -104,14 +81,10 @@ fn a_query_that_writes_is_refused_as_malformed() {
     for confirmed in [false, true] {
         let operations = vec![Operation::Put(Put { key: key.clone(), value: Value::from(1) })];
         let call = Call::Query(QueryCall { operations, confirmed, deadline: Span(1), epoch: Epoch(1) });
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GROUP, role: RoleKind::Replica });
-        let origin = Origin { connection: 1, correlation: 1 };
-        replica().step(
-            Time(0),
-            Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED },
-            &mut effects,
-        );
-        let answers: Vec<Response> = std::iter::from_fn(|| effects.pop())
+        let request = Request { group: GROUP, call };
+        let input = Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED };
+        let answers: Vec<Response> = step(&mut replica(), REPLICA, Time(0), [input])
+            .into_iter()
             .filter_map(|effect| match effect {
                 Effect::Reply { response, .. } => Some(response),
                 _ => None,

@@ -28,4 +28,6 @@ pub mod paxos;
 pub mod placer;
 pub mod replica;
 pub mod role;
+#[cfg(test)]
+mod testing;
 pub mod two_phase_commit;

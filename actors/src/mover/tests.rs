@@ -25,8 +25,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use drachma_ledger::output::{ApplyOutput, TxnOutput};
-use drachma_ledger::{Genesis, Ledger, LedgerLimits, MoveExport};
+use drachma_ledger::output::TxnOutput;
+use drachma_ledger::{Ledger, MoveExport};
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId,
@@ -36,7 +36,7 @@ use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{
-    Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT, LeaderStart, Prepare, Resolve, Verdict,
+    Capacity, ClientCommand, Command, CommandKind, EntryContent, LeaderStart, Prepare, Resolve, Verdict,
 };
 use drachma_protocol::message::moves::{
     AccountMove, AccountOrder, Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, PieceRequest,
@@ -47,12 +47,13 @@ use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::routes::Routes;
-use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
+use drachma_protocol::time::{Moment, Span, Time};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use super::Mover;
 use crate::role::local::Serve;
-use crate::role::{Effect, Effects, Input, LocalMessage, Message, Role};
+use crate::role::{Effect, Input, LocalMessage, Message, Role};
+use crate::testing;
 use crate::two_phase_commit::TxnConfig;
 
 const DELAY: Span = Span::from_millis(1);
@@ -99,14 +100,7 @@ impl World {
     fn new(map: &ShardMap) -> World {
         let group = |index| {
             let routes = Routes::new([0, 1].map(|index| (address(index).group, vec![address(index).node])));
-            let genesis = Genesis {
-                group: address(index).group,
-                map: map.clone(),
-                accounts: 30,
-                initial_balance: 10,
-                limits: LedgerLimits::default(),
-                ancestors: Vec::new(),
-            };
+            let genesis = testing::genesis(address(index).group, map.clone(), 30);
             let mover =
                 Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map.clone(), 7) });
             Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
@@ -139,20 +133,14 @@ impl World {
 
     fn apply(&mut self, group: usize, content: EntryContent) {
         let ledger = &mut self.groups[group].ledger;
-        let mut outputs = Vec::new();
         let epoch = ledger.view().map().epoch;
-        ledger.begin(
-            ledger.applied(),
-            to_vec(&Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content }),
-        );
-        while !ledger.apply(512, &mut outputs) {}
+        let events = testing::apply(ledger, self.now, content);
         let map = ledger.view().map().clone();
         if map.epoch != epoch {
             self.record(group, &format!("has s0 at {} in {}", map.generations[0], map.owners[0]));
             self.local(group, LocalMessage::Owners(map.moved()));
         }
-        for output in outputs {
-            let ApplyOutput::Txn(event @ TxnOutput::Move(_)) = output else { continue };
+        for event in events.into_iter().filter(|event| matches!(event, TxnOutput::Move(_))) {
             if let TxnOutput::Move(MoveOutput::Changed(record)) = &event {
                 self.record(group, &format!("is {}", record.phase.kind().to_lowercase()));
             }
@@ -172,14 +160,9 @@ impl World {
             ballot,
             time: ledger.time(),
             date: ledger.date(),
-            counter: 0,
-            map: ledger.view().map().clone(),
-            coordinated: Vec::new(),
-            in_doubt: Vec::new(),
-            bundles: Vec::new(),
-            bundle_ends: Vec::new(),
             departures: ledger.view().departures(),
             format_version: ledger.format_version(),
+            ..testing::serve(ledger.view().map().clone())
         };
         self.local(group, LocalMessage::Serve(serve));
     }
@@ -283,16 +266,13 @@ impl World {
     /// Handles all inputs, each followed by a turn.
     fn settle(&mut self) {
         while let Some((group, input)) = self.inputs.pop_front() {
-            let mut effects = Effects::new(address(group));
-            self.groups[group].mover.step(self.now, input, &mut effects);
+            let mover = &mut self.groups[group].mover;
+            let mut effects = testing::step(mover, address(group), self.now, [input]);
             if self.inputs.iter().all(|(other, _)| *other != group) {
-                self.groups[group].mover.step(self.now, Input::Turn, &mut effects);
-                assert!(
-                    self.groups[group].mover.deadline().is_none_or(|due| due > self.now),
-                    "nothing is left that is due"
-                );
+                effects.extend(testing::step(mover, address(group), self.now, [Input::Turn]));
+                assert!(mover.deadline().is_none_or(|due| due > self.now), "nothing is left that is due");
             }
-            while let Some(effect) = effects.pop() {
+            for effect in effects {
                 self.execute(group, effect);
             }
         }
@@ -405,10 +385,7 @@ impl World {
                 let other = 2 - usize::from(open.group.0);
                 self.inputs.push_back((other, Input::Groups(vec![GroupFact { stage: GroupStage::Closed, ..open }])));
             }
-            "room" => {
-                let message = Message::Local(LocalMessage::Room(words[1].parse().unwrap()));
-                self.inputs.push_back((1, Input::Message { from: address(1), message }));
-            }
+            "room" => self.local(1, LocalMessage::Room(words[1].parse().unwrap())),
             "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
             "lose" => self.lose.push(words[1].to_owned()),
             "brief" => self.is_brief = true,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use disk::Disk;
 use drachma_ledger::lsm::TaskPriority;
-use drachma_ledger::{Genesis, Ledger, LedgerLimits};
+use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot};
 use drachma_protocol::log::record::{RecoveredLog, WalRecord};
@@ -30,7 +30,8 @@ use drachma_protocol::wire::codec::{from_slice, to_vec};
 use crate::leader::{Leader, LeaderConfig};
 use crate::replica::{Replica, ReplicaConfig};
 use crate::role::local::ApplyProgress;
-use crate::role::{Effect, Effects, Input, LocalMessage, Message, Role, Trace};
+use crate::role::{Effect, Input, LocalMessage, Message, Role, Trace};
+use crate::testing;
 pub(crate) use entries::{client_entry, ledger_after};
 pub(crate) use script::commands;
 
@@ -83,14 +84,7 @@ pub(crate) struct TestGroup {
 pub(crate) fn genesis() -> Genesis {
     let range = AccountRange { first: AccountId(1), last: AccountId(100) };
     let elsewhere = AccountRange { first: AccountId(101), last: AccountId(200) };
-    Genesis {
-        group: GROUP,
-        map: ShardMap::new(Layout::Range(vec![range, elsewhere]), vec![GROUP, GroupId(2)]),
-        accounts: 100,
-        initial_balance: 10,
-        limits: LedgerLimits::default(),
-        ancestors: Vec::new(),
-    }
+    testing::genesis(GROUP, ShardMap::new(Layout::Range(vec![range, elsewhere]), vec![GROUP, GroupId(2)]), 100)
 }
 
 /// The progress report of a replica that has applied nothing.
@@ -193,17 +187,12 @@ impl TestGroup {
             return;
         }
         let me = Address { node, group: GROUP, role };
-        let mut effects = Effects::new(me);
         let local = Time(now.since(state.boot).0);
-        match role {
-            RoleKind::Leader => state.leader.step(local, input, &mut effects),
-            _ => {
-                let clock = (EPOCH + now.0).saturating_add_signed(state.wrong * 1_000_000);
-                state.replica.step(local, Input::Clock(Date(clock)), &mut effects);
-                state.replica.step(local, input, &mut effects);
-            }
-        }
-        let effects: Vec<Effect> = std::iter::from_fn(|| effects.pop()).collect();
+        let clock = Date((EPOCH + now.0).saturating_add_signed(state.wrong * 1_000_000));
+        let effects = match role {
+            RoleKind::Leader => testing::step(&mut state.leader, me, local, [input]),
+            _ => testing::step(&mut state.replica, me, local, [Input::Clock(clock), input]),
+        };
         let bytes = |effect: &Effect| match effect {
             Effect::Send { message: Message::Paxos(PaxosMessage::Accept(accept)), .. } => accept.entry.len(),
             _ => 0,

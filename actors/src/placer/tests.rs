@@ -5,7 +5,6 @@ mod accounts;
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, ShardId};
 use drachma_protocol::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, ShardSize};
 use drachma_protocol::message::members::{
@@ -25,11 +24,10 @@ use drachma_protocol::placement::event::{
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::placement::policy::Setting;
-use drachma_protocol::time::LogTime;
 
 use super::*;
 use crate::role::Effect;
-use crate::role::local::Serve;
+use crate::testing;
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
 const G1: GroupId = GroupId(1);
@@ -126,19 +124,7 @@ impl PlacerFixture {
     fn fail_over(&mut self) {
         let bootstrap = ShardMap::new(Layout::hash(100), vec![G1; 100]);
         self.placer = Placer::new(ME, Arc::new(self.map.clone()), bootstrap.clone(), self.now.0);
-        let serve = Serve {
-            ballot: Ballot::default(),
-            time: LogTime(0),
-            date: Date(0),
-            counter: 0,
-            map: bootstrap,
-            coordinated: Vec::new(),
-            in_doubt: Vec::new(),
-            bundles: Vec::new(),
-            bundle_ends: Vec::new(),
-            departures: Vec::new(),
-            format_version: FORMAT,
-        };
+        let serve = testing::serve(bootstrap);
         self.apply(Vec::new());
         self.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Serve(serve)) });
     }
@@ -155,16 +141,11 @@ impl PlacerFixture {
     }
 
     fn step(&mut self, input: Input) {
-        let mut effects = Effects::new(ME);
+        let effects = testing::step(&mut self.placer, ME, self.now, [input, Input::Turn]);
+        let proposals = testing::proposed(&effects);
         let mut answers = Vec::new();
-        let mut proposals = Vec::new();
-        self.placer.step(self.now, input, &mut effects);
-        self.placer.step(self.now, Input::Turn, &mut effects);
-        while let Some(effect) = effects.pop() {
+        for effect in effects {
             match effect {
-                Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
-                    proposals.extend(commands)
-                }
                 Effect::Send { to, message: Message::Txn(TxnMessage::Call(call)) } if !self.down.contains(&to.node) => {
                     let answer = InternalAnswer {
                         group: to.group,

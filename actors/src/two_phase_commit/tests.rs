@@ -35,7 +35,8 @@ use crate::coordinator::Coordinator;
 use crate::golden;
 use crate::participant::Participant;
 use crate::role::local::LocalMessage;
-use crate::role::{Effect, Effects, Input, Message, Role, Trace};
+use crate::role::{Effect, Input, Message, Role, Trace};
+use crate::testing::{self, proposed, step};
 use crate::two_phase_commit::TxnConfig;
 use parse::Words;
 
@@ -64,26 +65,60 @@ fn config(me: Address) -> TxnConfig {
     }
 }
 
+/// A role on one of the nine nodes.
+const fn at(node: u16, role: RoleKind) -> Address {
+    Address { node: NodeId(node), group: GroupId(node.div_ceil(3)), role }
+}
+
+const COORDINATOR: Address = at(1, RoleKind::Coordinator);
+const PARTICIPANT: Address = at(4, RoleKind::Participant);
+
+/// A coordinator or a participant, whichever the configuration's address names.
+fn role(config: TxnConfig) -> Box<dyn Role> {
+    match config.me.role {
+        RoleKind::Coordinator => Box::new(Coordinator::new(config)),
+        _ => Box::new(Participant::new(config)),
+    }
+}
+
+/// An input in the notation of the scripts.
+fn input(me: Address, command: &str) -> Input {
+    parse::input(me, command, &mut parse::Records::default())
+}
+
+/// A serving coordinator with room for 2,000 transactions.
+fn serving_coordinator() -> Coordinator {
+    let mut role = Coordinator::new(TxnConfig { limit: 2000, peer_limit: 2000, ..config(COORDINATOR) });
+    step(&mut role, COORDINATOR, Time(0), [input(COORDINATOR, "serve ballot=5")]);
+    role
+}
+
+/// What the coordinator proposes after an input and a turn.
+fn proposals_after(role: &mut Coordinator, input: Input) -> Vec<Command> {
+    proposed(&step(role, COORDINATOR, Time(0), [input, Input::Turn]))
+}
+
+/// Tells the coordinator what its replica has applied.
+fn events(outputs: Vec<TxnOutput>) -> Input {
+    Input::Message { from: at(1, RoleKind::Replica), message: Message::Local(LocalMessage::Events(outputs)) }
+}
+
 impl RoleFixture {
     fn new(kind: &str) -> RoleFixture {
-        let at = |node, group, role| Address { node: NodeId(node), group: GroupId(group), role };
-        let (me, role): (Address, Box<dyn Role>) = match kind {
-            "coordinator" => {
-                let me = at(1, 1, RoleKind::Coordinator);
-                (me, Box::new(Coordinator::new(config(me))))
-            }
-            "coordinator with bundles" | "coordinator with two bundles" => {
-                let me = at(1, 1, RoleKind::Coordinator);
-                let bundles = if kind.contains("two") { 2 } else { 1 };
-                (me, Box::new(Coordinator::new(TxnConfig { limit: 8, bundles, ..config(me) })))
-            }
-            "participant" => {
-                let me = at(4, 2, RoleKind::Participant);
-                (me, Box::new(Participant::new(config(me))))
-            }
+        let config = match kind {
+            "coordinator" => config(COORDINATOR),
+            "coordinator with bundles" => TxnConfig { limit: 8, bundles: 1, ..config(COORDINATOR) },
+            "coordinator with two bundles" => TxnConfig { limit: 8, bundles: 2, ..config(COORDINATOR) },
+            "participant" => config(PARTICIPANT),
             other => panic!("a script begins with `coordinator` or `participant`, not `{other}`"),
         };
-        RoleFixture { me, role, now: Time(0), deadline: None, serve: parse::Records::default() }
+        RoleFixture {
+            me: config.me,
+            role: role(config),
+            now: Time(0),
+            deadline: None,
+            serve: parse::Records::default(),
+        }
     }
 
     /// Runs one command of a script, followed by a turn if `turn`, and returns its lines of the trace.
@@ -117,9 +152,7 @@ impl RoleFixture {
     }
 
     fn step(&mut self, input: Input, lines: &mut Vec<String>) {
-        let mut effects = Effects::new(self.me);
-        self.role.step(self.now, input, &mut effects);
-        while let Some(effect) = effects.pop() {
+        for effect in step(self.role.as_mut(), self.me, self.now, [input]) {
             // The commands show the time already; timer names are for statistics.
             if !matches!(&effect, Effect::Trace(Trace::Timer(_))) {
                 lines.push(show::effect(&effect));
@@ -236,26 +269,16 @@ scripts! {
 
 #[test]
 fn a_large_batch_is_begun_in_slices() {
-    let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Coordinator };
-    let mut role = Coordinator::new(TxnConfig { limit: 2000, peer_limit: 2000, ..config(me) });
-    let mut effects = Effects::new(me);
+    let mut role = serving_coordinator();
     let transfers: Vec<String> = (1..=1100).map(|id| format!("{id}:1->101:1")).collect();
-    let request = format!("request 1 {}", transfers.join(" "));
-    for command in ["serve ballot=5", request.as_str()] {
-        role.step(Time(0), parse::input(me, command, &mut parse::Records::default()), &mut effects);
-    }
-    let mut proposed = Vec::new();
+    let mut request = Some(input(COORDINATOR, &format!("request 1 {}", transfers.join(" "))));
+    let mut turns = Vec::new();
     for _ in 0..4 {
-        role.step(Time(0), Input::Turn, &mut effects);
-        let mut begins = 0;
-        let mut again = false;
-        while let Some(effect) = effects.pop() {
-            begins += show::effect(&effect).matches("Begin").count();
-            again |= matches!(effect, Effect::Continue);
-        }
-        proposed.push((begins, again));
+        let effects = step(&mut role, COORDINATOR, Time(0), request.take().into_iter().chain([Input::Turn]));
+        let begins: usize = effects.iter().map(|effect| show::effect(effect).matches("Begin").count()).sum();
+        turns.push((begins, effects.iter().any(|effect| matches!(effect, Effect::Continue))));
     }
-    assert_eq!(proposed, [(512, true), (512, true), (76, false), (0, false)]);
+    assert_eq!(turns, [(512, true), (512, true), (76, false), (0, false)]);
 }
 
 /// What applying a command yields if everything goes well.
@@ -282,16 +305,12 @@ fn applied(command: Command) -> Vec<TxnOutput> {
 #[test]
 fn a_slow_group_causes_no_resends() {
     const BATCH: usize = 2000;
-    let at = |group: u16, role| Address { node: NodeId(3 * group - 2), group: GroupId(group), role };
-    let ends = [at(1, RoleKind::Coordinator), at(2, RoleKind::Participant)];
-    let config = ends.map(|me| TxnConfig { limit: BATCH, peer_limit: BATCH, ..config(me) });
-    let [coordinator, participant] = config;
-    let mut roles: [Box<dyn Role>; 2] =
-        [Box::new(Coordinator::new(coordinator)), Box::new(Participant::new(participant))];
-    let mut inputs = ends.map(|me| vec![parse::input(me, "serve ballot=5", &mut parse::Records::default())]);
+    let ends = [COORDINATOR, PARTICIPANT];
+    let mut roles = ends.map(|me| role(TxnConfig { limit: BATCH, peer_limit: BATCH, ..config(me) }));
+    let mut inputs = ends.map(|me| vec![input(me, "serve ballot=5")]);
     let transfers: Vec<String> = (1..=BATCH).map(|id| format!("{id}:1->101:1")).collect();
     let request = format!("request 1 deadline=60000 {}", transfers.join(" "));
-    inputs[0].push(parse::input(ends[0], &request, &mut parse::Records::default()));
+    inputs[0].push(input(COORDINATOR, &request));
     let mut proposed = [VecDeque::new(), VecDeque::new()];
     let mut sent = BTreeMap::<&str, usize>::new();
 
@@ -304,12 +323,8 @@ fn a_slow_group_causes_no_resends() {
             let events = proposed[side].drain(..ready).flat_map(applied).collect();
             let from = Address { role: RoleKind::Replica, ..ends[side] };
             let events = Input::Message { from, message: Message::Local(LocalMessage::Events(events)) };
-            let mut effects = Effects::new(ends[side]);
             let all = std::mem::take(&mut inputs[side]).into_iter().chain([events, Input::Timer, Input::Turn]);
-            for input in all {
-                roles[side].step(now, input, &mut effects);
-            }
-            while let Some(effect) = effects.pop() {
+            for effect in step(roles[side].as_mut(), ends[side], now, all) {
                 match effect {
                     Effect::Send { message: message @ Message::Txn(_), .. } => {
                         let Message::Txn(kind) = &message else { continue };
@@ -337,8 +352,7 @@ fn a_slow_group_causes_no_resends() {
 
 /// The decision on a transaction that reads this many values of maximum size in each of two groups.
 fn decision_on(reads: [usize; 2]) -> Verdict {
-    let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Coordinator };
-    let map = config(me).map;
+    let map = map();
     let reads_of = |group: u16, count: usize| {
         let keys = (0..).map(|n| Key::new(format!("k{n}")).expect("a key"));
         keys.filter(|key| map.owner_of_key(key) == GroupId(group)).take(count).map(Operation::Get).collect::<Vec<_>>()
@@ -359,25 +373,10 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
         count: 1,
         body: to_vec(&transaction).into(),
     };
-    let request = Request { group: me.group, call: Call::Command(command) };
-    let mut role = Coordinator::new(config(me));
-    let mut step = |input: Input| {
-        let mut effects = Effects::new(me);
-        role.step(Time(0), input, &mut effects);
-        role.step(Time(0), Input::Turn, &mut effects);
-        std::iter::from_fn(|| effects.pop()).find_map(|effect| match effect {
-            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
-                commands.into_iter().next()
-            }
-            _ => None,
-        })
-    };
-    step(parse::input(me, "serve ballot=5", &mut parse::Records::default()));
-    let Some(Command::Begin(begin)) =
-        step(Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED })
-    else {
-        panic!("a transaction begins")
-    };
+    let request = Request { group: COORDINATOR.group, call: Call::Command(command) };
+    let mut role = serving_coordinator();
+    let request = Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED };
+    let [Command::Begin(begin)] = &proposals_after(&mut role, request)[..] else { panic!("a transaction begins") };
 
     // Both groups vote yes, each with the values that it has read.
     let txn = begin.txn;
@@ -386,12 +385,12 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     let counter = 0;
     let at = Moment::default();
     let voted = TxnOutput::Voted { txn, attempt, vote, counter, at, values: own };
-    let events = LocalMessage::Events(vec![TxnOutput::Begun { txn, attempt }, voted]);
-    assert_eq!(step(Input::Message { from: me, message: Message::Local(events) }), None, "the other group must vote");
+    let own_vote = events(vec![TxnOutput::Begun { txn, attempt }, voted]);
+    assert_eq!(proposals_after(&mut role, own_vote), [], "the other group must vote");
     let vote = Vote { txn, attempt, group: GroupId(2), vote, counter, at, values: other };
-    let from = Address { node: NodeId(4), group: GroupId(2), role: RoleKind::Participant };
-    match step(Input::Message { from, message: Message::Txn(TxnMessage::Vote(vote)) }) {
-        Some(Command::Decide(decide)) => decide.verdict,
+    let other_vote = Input::Message { from: PARTICIPANT, message: Message::Txn(TxnMessage::Vote(vote)) };
+    match &proposals_after(&mut role, other_vote)[..] {
+        [Command::Decide(decide)] => decide.verdict,
         other => panic!("{other:?}"),
     }
 }

@@ -19,7 +19,8 @@ use drachma_protocol::time::Time;
 
 use super::*;
 use crate::replica::{Replica, ReplicaConfig};
-use crate::role::{Effect, Effects, Input, Message, Role};
+use crate::role::{Effect, Input, Message, Role};
+use crate::testing;
 
 /// The size of the tables, chosen so that a file of rows has two pages.
 pub(super) const PARTS: usize = 2;
@@ -163,13 +164,11 @@ fn config(node: usize) -> ReplicaConfig {
         node: address(node).node,
         group: G1,
         founders: (1..=3).map(NodeId).collect(),
-        has_fixed_founders: false,
         incarnation: Incarnation(node as u128 + 1),
         genesis: genesis(G1, LedgerLimits::default()),
-        snapshot_every: u64::MAX,
         parts: PARTS,
-        supported_format: FORMAT,
         seed: node as u64 + 1,
+        ..crate::paxos::testing::lone_config()
     }
 }
 
@@ -218,13 +217,9 @@ impl Group {
         for step in 0.. {
             assert!(step < 20_000, "the replicas come to rest");
             let Some((node, input)) = self.inputs.pop_front() else { return };
-            let mut effects = Effects::new(address(node));
-            let is_turn = matches!(input, Input::Turn);
-            self.nodes[node].replica.step(self.now, input, &mut effects);
-            if !is_turn {
-                self.nodes[node].replica.step(self.now, Input::Turn, &mut effects);
-            }
-            for effect in std::iter::from_fn(|| effects.pop()) {
+            let turn = (!matches!(input, Input::Turn)).then_some(Input::Turn);
+            let inputs = [input].into_iter().chain(turn);
+            for effect in testing::step(&mut self.nodes[node].replica, address(node), self.now, inputs) {
                 self.carry_out(node, effect);
             }
         }

@@ -23,11 +23,7 @@ impl Serving {
     }
 
     fn step(&mut self, input: Input) -> Vec<Effect> {
-        let mut effects = Effects::new(self.0.me);
-        for input in [input, Input::Turn] {
-            self.0.role.step(Time(0), input, &mut effects);
-        }
-        std::iter::from_fn(|| effects.pop()).collect()
+        step(self.0.role.as_mut(), self.0.me, Time(0), [input, Input::Turn])
     }
 
     /// Notifies the role that its group is out of memory.
@@ -37,9 +33,7 @@ impl Serving {
 }
 
 fn proposes(effects: &[Effect]) -> bool {
-    effects
-        .iter()
-        .any(|effect| matches!(effect, Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. }))
+    !proposed(effects).is_empty()
 }
 
 fn vote(effects: &[Effect]) -> Option<VoteKind> {

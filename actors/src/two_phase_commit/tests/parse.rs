@@ -7,7 +7,6 @@ use bytes::Bytes;
 use crate::role::local::{Follow, LocalMessage, Serve};
 use crate::role::{Input, Message};
 use drachma_ledger::output::{CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
-use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId, TransferId,
     TxnId,
@@ -283,13 +282,11 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
         time: LogTime(words.key::<u64>("time").unwrap_or(0) * 1000),
         date: words.date(),
         counter: words.key("counter").unwrap_or(0),
-        map: map(),
-        departures: Vec::new(),
         coordinated,
         in_doubt,
         bundles,
         bundle_ends,
-        format_version: FORMAT,
+        ..crate::testing::serve(map())
     })
 }
 

@@ -1,25 +1,8 @@
 //! The roles of two groups on six nodes, with broken links between them. n1 leads g1, and n4 leads g2.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::txn::{Ping, Relay};
-use drachma_protocol::time::{Span, Time};
 
-use super::{config, parse};
-use crate::coordinator::Coordinator;
-use crate::participant::Participant;
-use crate::role::{Effect, Effects, Input, LocalMessage, Message, Role};
-use crate::two_phase_commit::TxnConfig;
-
-const fn at(node: u16, role: RoleKind) -> Address {
-    Address { node: NodeId(node), group: GroupId(node.div_ceil(3)), role }
-}
-
-const COORDINATOR: Address = at(1, RoleKind::Coordinator);
-const PARTICIPANT: Address = at(4, RoleKind::Participant);
+use super::*;
 
 struct Cluster {
     roles: BTreeMap<Address, Box<dyn Role>>,
@@ -38,11 +21,9 @@ impl Cluster {
     fn new(cut: &[(u16, u16)]) -> Cluster {
         let mut roles: BTreeMap<Address, Box<dyn Role>> = BTreeMap::new();
         for node in 1..=6 {
-            let config = |me| TxnConfig { ping_after: Some(Span::from_millis(100)), ..config(me) };
-            let coordinator = at(node, RoleKind::Coordinator);
-            let participant = at(node, RoleKind::Participant);
-            roles.insert(coordinator, Box::new(Coordinator::new(config(coordinator))));
-            roles.insert(participant, Box::new(Participant::new(config(participant))));
+            for me in [RoleKind::Coordinator, RoleKind::Participant].map(|role| at(node, role)) {
+                roles.insert(me, role(TxnConfig { ping_after: Some(Span::from_millis(100)), ..config(me) }));
+            }
         }
         let (wire, arrived, proposed) = Default::default();
         let mut cluster = Cluster { roles, now: Time(0), cut: cut.to_vec(), wire, arrived, proposed };
@@ -56,16 +37,12 @@ impl Cluster {
 
     /// Gives a role an input in the notation of the scripts.
     fn give(&mut self, me: Address, command: &str) {
-        self.step(me, parse::input(me, command, &mut parse::Records::default()));
+        self.step(me, input(me, command));
     }
 
     fn step(&mut self, me: Address, input: Input) {
         let role = self.roles.get_mut(&me).expect("a role");
-        let mut effects = Effects::new(me);
-        for input in [input, Input::Turn] {
-            role.step(self.now, input, &mut effects);
-        }
-        while let Some(effect) = effects.pop() {
+        for effect in step(role.as_mut(), me, self.now, [input, Input::Turn]) {
             match effect {
                 Effect::Send { to, message: Message::Txn(message) } => self.wire.push_back((me, to, message)),
                 Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. } => self.proposed.push(me),

@@ -1,13 +1,11 @@
 //! Tests bundles of transactions with both roles and the ledgers of three groups. A message, or an entry, takes a
 //! millisecond.
 
-use drachma_ledger::output::ApplyOutput;
-use drachma_ledger::{Genesis, Ledger, LedgerLimits};
+use drachma_ledger::Ledger;
 use drachma_protocol::message::bundle::TxnBundle;
 use drachma_protocol::message::client::{Response, TransactionItem, TransactionsDone};
-use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart};
+use drachma_protocol::message::command::{Capacity, EntryContent, LeaderStart};
 use drachma_protocol::model::{Outcome, Transfer, TransferResult};
-use drachma_protocol::time::{Date, LogTime};
 
 use super::*;
 
@@ -15,7 +13,7 @@ const ROLES: [RoleKind; 2] = [RoleKind::Coordinator, RoleKind::Participant];
 const INSUFFICIENT_FUNDS: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::ExceedsCredits));
 
 fn leader(group: u16, role: RoleKind) -> Address {
-    Address { node: NodeId(3 * group - 2), group: GroupId(group), role }
+    at(3 * group - 2, role)
 }
 
 /// Debit account, credit account and amount. Each account begins with 10. Accounts 1 to 100 are in g1, the next hundred
@@ -43,17 +41,11 @@ impl Cluster {
         let mut cluster = Cluster::default();
         for (number, counter) in [(1, 0), (2, 0), (3, 100)] {
             let group = GroupId(number);
-            let limits = LedgerLimits::default();
-            let ancestors = Vec::new();
-            let genesis = Genesis { group, map: map(), accounts: 300, initial_balance: 10, limits, ancestors };
-            cluster.ledgers.insert(group, Ledger::new(7, &genesis));
+            cluster.ledgers.insert(group, Ledger::new(7, &testing::genesis(group, map(), 300)));
             let start = LeaderStart { ballot: parse::round(5), members: None, capacity: Capacity::default() };
             cluster.apply(group, EntryContent::LeaderStart(start));
-            let [coordinator, participant] = ROLES.map(|role| leader(number, role));
-            let config = |me| TxnConfig { limit: 100, peer_limit: 100, bundles: 4, ..config(me) };
-            cluster.roles.insert(coordinator, Box::new(Coordinator::new(config(coordinator))));
-            cluster.roles.insert(participant, Box::new(Participant::new(config(participant))));
-            for me in [coordinator, participant] {
+            for me in ROLES.map(|role| leader(number, role)) {
+                cluster.roles.insert(me, role(TxnConfig { limit: 100, peer_limit: 100, bundles: 4, ..config(me) }));
                 cluster.queue_input(me, &format!("serve ballot=5 counter={counter}"));
             }
         }
@@ -63,7 +55,7 @@ impl Cluster {
 
     /// Gives a role an input in the notation of the scripts.
     fn queue_input(&mut self, me: Address, command: &str) {
-        self.inputs.entry(me).or_default().push(parse::input(me, command, &mut parse::Records::default()));
+        self.inputs.entry(me).or_default().push(input(me, command));
     }
 
     /// Sends one command with these payments, whose ids count up from 1.
@@ -96,12 +88,8 @@ impl Cluster {
             let mut inputs = std::mem::take(&mut self.inputs);
             for me in self.roles.keys().copied().collect::<Vec<_>>() {
                 let role = self.roles.get_mut(&me).expect("a role");
-                let mut effects = Effects::new(me);
                 let all = inputs.remove(&me).into_iter().flatten().chain([Input::Turn]);
-                for input in all {
-                    role.step(self.now, input, &mut effects);
-                }
-                for effect in std::iter::from_fn(|| effects.pop()) {
+                for effect in step(role.as_mut(), me, self.now, all) {
                     self.execute(me, effect);
                 }
             }
@@ -131,15 +119,7 @@ impl Cluster {
     }
 
     fn apply(&mut self, group: GroupId, content: EntryContent) -> Vec<TxnOutput> {
-        let ledger = self.ledgers.get_mut(&group).expect("a group");
-        let mut outputs = Vec::new();
-        let entry = Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content };
-        ledger.begin(ledger.applied(), to_vec(&entry));
-        while !ledger.apply(512, &mut outputs) {}
-        outputs
-            .into_iter()
-            .filter_map(|output| if let ApplyOutput::Txn(event) = output { Some(event) } else { None })
-            .collect()
+        testing::apply(self.ledgers.get_mut(&group).expect("a group"), self.now, content)
     }
 
     /// The commands of a group, each as its steps with their ids.
