@@ -253,7 +253,7 @@ fn heartbeat(ballot: Ballot) -> PaxosMessage {
         succession,
         acknowledged,
         chosen_on_all_disks: Slot(0),
-        excuses_exhausted: false,
+        may_skip_full_disks: false,
     })
 }
 

@@ -7,7 +7,7 @@ use drachma_client::Status;
 use drachma_client::books::{self, Code};
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::members::MembersResult;
-use drachma_protocol::message::operator::{LeaderTransferResult, ReplaceDiskResult};
+use drachma_protocol::message::operator::{LeaderHandoverResult, ReplaceDiskResult};
 
 use super::exit::Failure;
 use super::{output, tables};
@@ -75,10 +75,10 @@ fn message(error: &Error) -> String {
             "; try again when `drachma group member list` shows no change"
         }
         Error::HandoverFailed { end, .. } => match end {
-            LeaderTransferResult::Down => ". `drachma status` shows its state",
-            LeaderTransferResult::Lagging => ". Try again when `drachma status` shows that it has caught up",
-            LeaderTransferResult::NotTaken | LeaderTransferResult::Busy => ". Try again",
-            LeaderTransferResult::Moved | LeaderTransferResult::Already | LeaderTransferResult::NotMember => "",
+            LeaderHandoverResult::Down => ". `drachma status` shows its state",
+            LeaderHandoverResult::Lagging => ". Try again when `drachma status` shows that it has caught up",
+            LeaderHandoverResult::NotTaken | LeaderHandoverResult::Busy => ". Try again",
+            LeaderHandoverResult::Moved | LeaderHandoverResult::Already | LeaderHandoverResult::NotMember => "",
         },
         Error::LeaderNotServing { .. } => "; `drachma leader` shows when it does",
         _ => "",

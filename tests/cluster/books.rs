@@ -208,7 +208,7 @@ fn concurrent_payments_and_holds_across_three_groups_travel_in_bundles() {
         let mut bundled = BTreeSet::new();
         for entry in cluster.entries(leader, group) {
             let EntryContent::Commands(commands) = entry.content else { continue };
-            let bundles = commands.iter().filter(|command| matches!(command, Command::TxnBundle(_)));
+            let bundles = commands.iter().filter(|command| matches!(command, Command::StepBatch(_)));
             bundled.extend(bundles.flat_map(Command::steps).map(|step| step.kind()));
         }
         assert_eq!(bundled.into_iter().collect::<Vec<_>>(), ["Begin", "Decide", "Prepare", "Resolve"], "{group}");

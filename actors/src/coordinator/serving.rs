@@ -515,7 +515,7 @@ impl ServingRole for ServingCoordinator {
                 self.peers.on_leader_message(vote.group, from.node, cx);
                 self.on_vote(from, &vote, cx);
             }
-            TxnMessage::TxnBundleReply(reply) => self.on_bundle_reply(from, &reply, cx),
+            TxnMessage::StepBatchReply(reply) => self.on_bundle_reply(from, &reply, cx),
             TxnMessage::Resolved(Resolved { txn, attempt, group }) => {
                 self.peers.on_leader_message(group, from.node, cx);
                 self.decisions.on_acknowledged((txn, attempt), group, &mut self.peers, cx.now);
@@ -546,14 +546,14 @@ impl ServingRole for ServingCoordinator {
             | TxnMessage::Probe(_)
             | TxnMessage::Bundle(_)
             | TxnMessage::BundleEnd(_)
-            | TxnMessage::TxnBundle(_)
+            | TxnMessage::StepBatch(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
             | TxnMessage::Reminder(_)
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
-            | TxnMessage::AskGuests(_)
-            | TxnMessage::Guests(_)
+            | TxnMessage::AskMovedAccounts(_)
+            | TxnMessage::MovedAccounts(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),
         }
@@ -620,7 +620,7 @@ impl ServingRole for ServingCoordinator {
         planted!(
             Bug::AnsweredOnProposal =>
                 super::planted::answer_early(&self.proposals, &mut self.txns, &mut self.requests, cx.effects),
-            Bug::BundledCommitsEarly => super::planted::commit_early(&self.proposals, &self.txns, cx),
+            Bug::BatchedCommitsEarly => super::planted::commit_early(&self.proposals, &self.txns, cx),
             else {}
         );
         cx.propose(&mut self.proposals);

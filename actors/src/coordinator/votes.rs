@@ -7,8 +7,8 @@ use drachma_ledger::commit::votes::{add_group_replies, owns_left_key};
 use drachma_ledger::merge_replies;
 use drachma_protocol::ids::{Attempt, GroupId, TxnId};
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::bundle::{STEPS_LIMIT, TxnBundleReply};
 use drachma_protocol::message::command::{Command, Decide, Verdict};
+use drachma_protocol::message::step_batch::{STEPS_LIMIT, StepBatchReply};
 use drachma_protocol::message::txn::{Inquire, Vote, VoteKind};
 use drachma_protocol::model::{Operation, OperationReply, REPLIES_LIMIT, Reason, Reply};
 use drachma_protocol::planted::planted;
@@ -145,8 +145,8 @@ impl ServingCoordinator {
         }
     }
 
-    /// Handles the votes and acknowledgements that a group has bundled.
-    pub(super) fn on_bundle_reply(&mut self, from: Address, reply: &TxnBundleReply, cx: &mut Context<'_>) {
+    /// Handles the votes and acknowledgements that a group has batched.
+    pub(super) fn on_bundle_reply(&mut self, from: Address, reply: &StepBatchReply, cx: &mut Context<'_>) {
         if reply.count() > STEPS_LIMIT {
             return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
         }

@@ -385,7 +385,7 @@ impl World {
                 let other = 2 - usize::from(open.group.0);
                 self.inputs.push_back((other, Input::Groups(vec![GroupFact { stage: GroupStage::Closed, ..open }])));
             }
-            "room" => self.local(1, LocalMessage::Room(words[1].parse().unwrap())),
+            "room" => self.local(1, LocalMessage::FreeSpace(words[1].parse().unwrap())),
             "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
             "lose" => self.lose.push(words[1].to_owned()),
             "brief" => self.is_brief = true,

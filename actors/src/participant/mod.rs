@@ -21,9 +21,9 @@ use drachma_ledger::collections::{DenseMap, dense_map};
 use drachma_ledger::output::{InDoubt, TxnOutput};
 use drachma_protocol::ids::{Attempt, NodeId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::TxnBundleReply;
 use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
 use drachma_protocol::message::memory::Pressure;
+use drachma_protocol::message::step_batch::StepBatchReply;
 use drachma_protocol::message::txn::{
     Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
 };
@@ -352,8 +352,8 @@ impl ServingRole for ServingParticipant {
                 let waiting = vec![(txn, attempt)];
                 let node = self.attempts.get(&(txn, attempt)).and_then(|entry| entry.node);
                 if cx.shared.limits.bundles > 0 {
-                    let reply = TxnBundleReply { group, waiting, ..TxnBundleReply::default() };
-                    cx.send(attempt.home, node, TxnMessage::TxnBundleReply(reply));
+                    let reply = StepBatchReply { group, waiting, ..StepBatchReply::default() };
+                    cx.send(attempt.home, node, TxnMessage::StepBatchReply(reply));
                 }
             }
             TxnOutput::Resolved { txn, attempt } => {
@@ -388,11 +388,11 @@ impl ServingRole for ServingParticipant {
             {
                 ignore::<ServingParticipant>("a bundle that is not for this group", cx);
             }
-            TxnMessage::TxnBundle(bundle) if bundle.target != cx.shared.me.group => {
-                ignore::<ServingParticipant>("a bundle that is not for this group", cx);
+            TxnMessage::StepBatch(batch) if batch.target != cx.shared.me.group => {
+                ignore::<ServingParticipant>("a batch that is not for this group", cx);
             }
-            TxnMessage::TxnBundle(bundle) => {
-                for step in bundle.steps().filter_map(message_of) {
+            TxnMessage::StepBatch(batch) => {
+                for step in batch.steps().filter_map(message_of) {
                     self.on_message(from, step, cx);
                 }
             }
@@ -410,14 +410,14 @@ impl ServingRole for ServingParticipant {
             | TxnMessage::ProbeReply(_)
             | TxnMessage::BundleVote(_)
             | TxnMessage::BundleEnded(_)
-            | TxnMessage::TxnBundleReply(_)
+            | TxnMessage::StepBatchReply(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
             | TxnMessage::Reminder(_)
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
-            | TxnMessage::AskGuests(_)
-            | TxnMessage::Guests(_)
+            | TxnMessage::AskMovedAccounts(_)
+            | TxnMessage::MovedAccounts(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are for other roles"),
         }

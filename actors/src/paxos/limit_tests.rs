@@ -7,7 +7,7 @@ use drachma_protocol::message::client::{Call, LeaderCall, ReadCall, RefusalReaso
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::PositionCall;
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferResult, OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskResult,
+    LeaderHandoverCall, LeaderHandoverResult, OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskResult,
 };
 use drachma_protocol::model::{Grant, UserRole};
 use drachma_protocol::time::Span;
@@ -136,9 +136,9 @@ fn waiting_requests_of_operators_are_bounded() {
     }
     // Nothing is delivered, so no request completes.
     let target = Some(NodeId(2));
-    let answer = answer_beyond_limit(&mut group, OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
+    let answer = answer_beyond_limit(&mut group, OperatorCall::LeaderHandover(LeaderHandoverCall { target }));
     assert!(
-        matches!(answer, OperatorAnswer::LeaderTransfer(done) if done.end == LeaderTransferResult::Busy),
+        matches!(answer, OperatorAnswer::LeaderHandover(done) if done.end == LeaderHandoverResult::Busy),
         "{answer:?}"
     );
 

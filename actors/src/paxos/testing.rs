@@ -16,10 +16,10 @@ use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Ori
 use drachma_protocol::log::record::{RecoveredLog, WalRecord};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Capacity, Command};
 use drachma_protocol::message::operator::LeaderPhase;
+use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Grant, Member};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -274,10 +274,12 @@ impl TestGroup {
     fn local(&mut self, me: Address, to: Address, message: Message) {
         match (&message, to.role) {
             (
-                Message::Local(LocalMessage::Room(u64::MAX) | LocalMessage::Catalog(_) | LocalMessage::Pressure(_)),
+                Message::Local(
+                    LocalMessage::FreeSpace(u64::MAX) | LocalMessage::Catalog(_) | LocalMessage::Pressure(_),
+                ),
                 _,
             ) => {}
-            (Message::Local(LocalMessage::Room(room)), _) => {
+            (Message::Local(LocalMessage::FreeSpace(room)), _) => {
                 self.say(&format!("  {} takes copies of {room} bytes", me.node))
             }
             (Message::Local(LocalMessage::Serve(_) | LocalMessage::Follow(_) | LocalMessage::Events(_)), role)
@@ -314,7 +316,7 @@ impl TestGroup {
     /// Proposes steps of transactions as the node's participant, in one turn.
     fn propose(&mut self, node: NodeId, steps: impl Iterator<Item = Command>) {
         let at = |role| Address { node, group: GROUP, role };
-        let message = Message::Local(LocalMessage::Propose(bundle_commands(steps, GROUP)));
+        let message = Message::Local(LocalMessage::Propose(batch_steps(steps, GROUP)));
         self.local(at(RoleKind::Participant), at(RoleKind::Leader), message);
     }
 

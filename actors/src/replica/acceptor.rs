@@ -273,7 +273,7 @@ impl Acceptor {
                 clock: cx.common.clock(),
                 reached: self.reached,
                 request_number: prepare.request_number,
-                process_nonce: cx.common.config.seed,
+                process_nonce: cx.common.config.process_nonce(),
                 recovered: self.recovered,
                 evidence: Box::new(evidence.clone()),
             };
@@ -331,7 +331,7 @@ impl Acceptor {
         }
         // A synchronisation for an earlier process may be older than what that one accepted since, or meant for another
         // disk.
-        let is_for_this_process = message.process_nonce == cx.common.config.seed;
+        let is_for_this_process = message.process_nonce == cx.common.config.process_nonce();
         if message.from > self.log.chosen() || !is_for_this_process {
             self.request_missing(node, message.ballot, cx);
             return;
@@ -482,7 +482,7 @@ impl Acceptor {
         let synchronised = self.is_synchronised(ballot);
         let now = cx.common.now;
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
-        let missing = Missing { ballot, synchronised, from, process_nonce: cx.common.config.seed };
+        let missing = Missing { ballot, synchronised, from, process_nonce: cx.common.config.process_nonce() };
         if self.last_request.as_ref().is_some_and(|last| last.missing == missing && now < last.at + RETRY_INTERVAL) {
             return;
         }
@@ -493,7 +493,7 @@ impl Acceptor {
     /// Acknowledges the length of the log, once it is on disk.
     fn acknowledge(&mut self, node: NodeId, cx: &mut Context<'_>) {
         assert!(self.synchronised, "only accepted entries are acknowledged");
-        let process_nonce = cx.common.config.seed;
+        let process_nonce = cx.common.config.process_nonce();
         let accepted = Accepted { ballot: self.accepted, length: self.log.length(), process_nonce };
         self.disk.gate.hold(node, accepted, PaxosMessage::Accepted);
         self.disk.release(cx);

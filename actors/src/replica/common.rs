@@ -33,8 +33,15 @@ pub struct ReplicaConfig {
     pub parts: usize,
     /// The highest [format version](drachma_protocol::format) that the node knows.
     pub supported_format: u8,
-    /// Seeds the ledger's hash tables, and identifies this process of the replica. Must differ at each start.
+    /// A random number, which must differ at each start. It seeds the ledger's hash tables.
     pub seed: u64,
+}
+
+impl ReplicaConfig {
+    /// Tells this process of the replica from earlier ones, whose disks may have held more.
+    pub(super) fn process_nonce(&self) -> u64 {
+        self.seed
+    }
 }
 
 /// The replica's identity and surroundings.

@@ -293,7 +293,7 @@ impl Executor {
         self.reset_report();
         self.send_serve(leader, cx.common.config.group, cx.effects);
         // The leader role adds the other disks when it has heard of them.
-        cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(cx.common.disk.available()));
+        cx.effects.send_local(RoleKind::Mover, LocalMessage::FreeSpace(cx.common.disk.available()));
         Some(Serving::Began)
     }
 
@@ -388,7 +388,7 @@ impl Executor {
         if std::mem::replace(&mut self.epoch, map.epoch) != map.epoch {
             let lists: Vec<_> = self.ledger.locations().moved_account_lists(ShardId(0)).collect();
             if !lists.is_empty() {
-                effects.send_local(RoleKind::Coordinator, LocalMessage::Guests(lists));
+                effects.send_local(RoleKind::Coordinator, LocalMessage::MovedAccounts(lists));
             }
             for role in [RoleKind::Coordinator, RoleKind::Mover] {
                 effects.send_local(role, LocalMessage::Owners(map.moved()));

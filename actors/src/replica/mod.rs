@@ -319,7 +319,7 @@ impl Replica {
             round: heartbeat.round,
             chosen: repair.intact_chosen_length(acceptor),
             members: members.version(common),
-            process_nonce: common.config.seed,
+            process_nonce: common.config.process_nonce(),
             clock: common.clock(),
             digest: scans.digest(),
             free_space: common.disk.available(),

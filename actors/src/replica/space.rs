@@ -86,7 +86,7 @@ impl Common {
 
     /// Records whether the leader on `node` can do without this replica if its disk is exhausted.
     pub(super) fn update_dispensable(&mut self, node: NodeId, heartbeat: &Heartbeat) {
-        let is_dispensable = heartbeat.excuses_exhausted && node != self.config.node;
+        let is_dispensable = heartbeat.may_skip_full_disks && node != self.config.node;
         self.dispensable_until = if is_dispensable { self.now + DISPENSABLE_PERIOD } else { Time(0) };
     }
 

@@ -53,13 +53,13 @@ pub enum LocalMessage {
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
     /// Replica to coordinator: the moved accounts of the group's own shards, before the owners with their generations.
-    Guests(Vec<MovedAccountList>),
+    MovedAccounts(Vec<MovedAccountList>),
     /// Replica to leader: whether it has just started, and other groups have yet to say what they remember of this one.
     AwaitsGroups(bool),
     /// Mover to leader: the shards that take every write from now on, sorted.
     OpenShards(Vec<ShardId>),
     /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
-    Room(u64),
+    FreeSpace(u64),
     /// Leader to coordinator, participant and mover: which writes the group refuses. That ends when this node follows.
     Pressure(Pressure),
     /// Mover to replica: make the next piece of a stream.
@@ -103,10 +103,10 @@ kinds!(
     Remembered,
     Lineage,
     Owners,
-    Guests,
+    MovedAccounts,
     AwaitsGroups,
     OpenShards,
-    Room,
+    FreeSpace,
     Pressure,
     Pull,
     Pulled,

@@ -41,13 +41,13 @@ impl Message {
             Message::Txn(TxnMessage::Vote(_)) => Some(FailpointStep::Vote),
             Message::Txn(TxnMessage::Resolve(_)) => Some(FailpointStep::Resolve),
             Message::Txn(TxnMessage::Resolved(_)) => Some(FailpointStep::Resolved),
-            // A bundle counts as its first step.
-            Message::Txn(TxnMessage::TxnBundle(bundle)) => match bundle.clone().steps().next()? {
+            // A batch counts as its first step.
+            Message::Txn(TxnMessage::StepBatch(batch)) => match batch.clone().steps().next()? {
                 Command::Prepare(_) => Some(FailpointStep::Prepare),
                 _ => Some(FailpointStep::Resolve),
             },
-            Message::Txn(TxnMessage::TxnBundleReply(reply)) if !reply.yes.is_empty() => Some(FailpointStep::Vote),
-            Message::Txn(TxnMessage::TxnBundleReply(reply)) if !reply.resolved.is_empty() => {
+            Message::Txn(TxnMessage::StepBatchReply(reply)) if !reply.yes.is_empty() => Some(FailpointStep::Vote),
+            Message::Txn(TxnMessage::StepBatchReply(reply)) if !reply.resolved.is_empty() => {
                 Some(FailpointStep::Resolved)
             }
             _ => None,

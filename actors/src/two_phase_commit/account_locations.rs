@@ -84,7 +84,10 @@ impl Context<'_> {
             let me = self.shared.me;
             let to = self.shared.leaders.rotate(group, tries).map(|node| Address { node, group, ..me });
             if let Some(to) = to.filter(|to| *to != me) {
-                self.send_location_message(to, TxnMessage::AskGuests(MovedAccountsRequest { group: me.group, shards }));
+                self.send_location_message(
+                    to,
+                    TxnMessage::AskMovedAccounts(MovedAccountsRequest { group: me.group, shards }),
+                );
             }
         }
     }
@@ -96,7 +99,7 @@ impl Context<'_> {
             if let Some(list) =
                 list.filter(|list| list.of.owner == self.shared.me.group && list.of.generation >= *generation)
             {
-                self.send_location_message(from, TxnMessage::Guests(list.clone()));
+                self.send_location_message(from, TxnMessage::MovedAccounts(list.clone()));
             }
         }
     }

@@ -105,9 +105,9 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         TxnMessage::BundleVote(BundleVote { id, .. }) => {
             TxnMessage::BundleEnd(BundleEnd { id, ..BundleEnd::default() })
         }
-        // Steps for a closed group are not bundled.
-        TxnMessage::TxnBundle(_)
-        | TxnMessage::TxnBundleReply(_)
+        // Steps for a closed group are not batched.
+        TxnMessage::StepBatch(_)
+        | TxnMessage::StepBatchReply(_)
         | TxnMessage::Vote(_)
         | TxnMessage::Resolved(_)
         | TxnMessage::ProbeReply(_)
@@ -117,8 +117,8 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::Reminder(_)
         | TxnMessage::Call(_)
         | TxnMessage::Answer(_)
-        | TxnMessage::AskGuests(_)
-        | TxnMessage::Guests(_)
+        | TxnMessage::AskMovedAccounts(_)
+        | TxnMessage::MovedAccounts(_)
         | TxnMessage::Ping(_)
         | TxnMessage::Relay(_)
         | TxnMessage::Move(_) => return None,

@@ -121,22 +121,22 @@
 //! While a target is lost, the transfers that it has voted on stay in doubt, as in any two-phase commit. So a bundle
 //! begins only with a group that has been heard a moment ago.
 //!
-//! # Bundles of transactions
+//! # Step batches
 //!
-//! Payments with several legs, holds and names are bundled, too, whenever their steps need no values
-//! ([`message::bundle`](drachma_protocol::message::bundle)). The home logs one bundle for all targets, each target gets
-//! only its own transactions, and one message has its yes votes. The commits follow in the next bundles, which name
-//! each transaction.
+//! The steps of other transactions, such as payments with several legs, holds and names, travel in
+//! [batches](drachma_protocol::message::step_batch) if they need no values. The home logs one batch for all targets,
+//! each target gets only its own transactions, and one message has its yes votes. The commits follow in the next
+//! batches, which name each transaction.
 //!
-//! Unlike a bundle of transfers, such a bundle is only an envelope. Applying it leaves the same records as its steps
+//! Unlike a bundle, a step batch only saves messages and commands. Applying it leaves the same records as its steps
 //! would, and the home's log decides each transaction before its client gets a response. So:
 //!
 //! - **A lost group holds up only its own transactions,** and only until their deadline. If g3 is lost, a payment
-//!   between g1 and g2 in the same bundle commits at once, and one between all three is aborted, which frees its money
+//!   between g1 and g2 in the same batch commits at once, and one between all three is aborted, which frees its money
 //!   in g1 and g2.
 //! - **A cancel decides at once,** and a name that is undecided at its home has not committed.
 //! - **A transaction that has to wait does so,** and one that is refused is decided alone, without a second attempt.
-//! - **A new leader needs no bundles.** It continues the records, and probes replace what is lost.
+//! - **A new leader needs no batches.** It continues the records, and probes replace what is lost.
 //!
 //! Votes that travel together share their latest moment. A decision only has to be at least as late as its votes.
 //!

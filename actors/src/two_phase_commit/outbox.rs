@@ -1,14 +1,14 @@
-//! Collects the steps of transactions that a role sends in one turn, and sends them in bundles.
+//! Collects the steps of transactions that a role sends in one turn, and sends them in batches.
 //!
-//! There is no timer: a single transaction waits for no other, and bundles grow with the load. Any other message to the
+//! There is no timer: a single transaction waits for no other, and batches grow with the load. Any other message to the
 //! same role first sends what was collected, because probes rely on the order of a link.
 
 use std::collections::BTreeMap;
 
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::{STEPS_LIMIT, TxnBundleBuilder, TxnBundleReply, bundle_commands};
 use drachma_protocol::message::command::Command;
+use drachma_protocol::message::step_batch::{STEPS_LIMIT, StepBatchBuilder, StepBatchReply, batch_steps};
 
 use super::role::Context;
 use crate::role::local::LocalMessage;
@@ -19,8 +19,8 @@ pub(crate) struct Outbox(BTreeMap<Address, Pending>);
 
 #[derive(Clone, Debug, Default)]
 struct Pending {
-    steps: TxnBundleBuilder,
-    reply: TxnBundleReply,
+    steps: StepBatchBuilder,
+    reply: StepBatchReply,
 }
 
 /// The message that asks a participant to propose this command.
@@ -28,21 +28,21 @@ pub(crate) fn message_of(command: Command) -> Option<TxnMessage> {
     match command {
         Command::Prepare(prepare) => Some(TxnMessage::Prepare(prepare)),
         Command::Resolve(resolve) => Some(TxnMessage::Resolve(resolve)),
-        Command::TxnBundle(bundle) => Some(TxnMessage::TxnBundle(bundle)),
+        Command::StepBatch(batch) => Some(TxnMessage::StepBatch(batch)),
         _ => None,
     }
 }
 
 impl Context<'_> {
-    /// Sends a message at the end of the turn if it can be bundled, otherwise now.
-    pub(crate) fn send_bundled(&mut self, to: Address, message: TxnMessage) {
+    /// Sends a message at the end of the turn if it can be batched, otherwise now.
+    pub(crate) fn send_batched(&mut self, to: Address, message: TxnMessage) {
         let step = match message {
             _ if self.shared.limits.bundles == 0 => return self.send_to(to, message),
             TxnMessage::Prepare(prepare) => Command::Prepare(prepare),
             TxnMessage::Resolve(resolve) => Command::Resolve(resolve),
-            other => return self.send_bundled_reply(to, other),
+            other => return self.send_batched_reply(to, other),
         };
-        let Some(between) = step.bundled_between(to.group) else {
+        let Some(between) = step.batched_between(to.group) else {
             self.flush(to);
             return self.send_to(to, message_of(step).expect("it was a message"));
         };
@@ -51,7 +51,7 @@ impl Context<'_> {
         }
     }
 
-    fn send_bundled_reply(&mut self, to: Address, message: TxnMessage) {
+    fn send_batched_reply(&mut self, to: Address, message: TxnMessage) {
         let reply = &mut self.shared.outbox.0.entry(to).or_default().reply;
         if !reply.push(&message) {
             self.flush(to);
@@ -82,7 +82,7 @@ impl Context<'_> {
         if !commands.is_empty() {
             let all = commands.drain(..);
             let group = self.shared.me.group;
-            let all = if self.shared.limits.bundles > 0 { bundle_commands(all, group) } else { all.collect() };
+            let all = if self.shared.limits.bundles > 0 { batch_steps(all, group) } else { all.collect() };
             self.effects.send_local(RoleKind::Leader, LocalMessage::Propose(all));
         }
     }

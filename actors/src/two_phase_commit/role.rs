@@ -124,7 +124,7 @@ impl Context<'_> {
             return self.shared.closed_replies.answer(Address { group, role, ..self.shared.me }, message);
         }
         match node.or_else(|| self.shared.leaders.next_contact(group, self.now)) {
-            Some(node) => self.send_bundled(Address { node, group, role }, message),
+            Some(node) => self.send_batched(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
         }
     }
@@ -138,16 +138,16 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::Probe(_)
         | TxnMessage::Bundle(_)
         | TxnMessage::BundleEnd(_)
-        | TxnMessage::TxnBundle(_) => Some(RoleKind::Participant),
+        | TxnMessage::StepBatch(_) => Some(RoleKind::Participant),
         TxnMessage::Vote(_)
         | TxnMessage::Resolved(_)
         | TxnMessage::Inquire(_)
         | TxnMessage::ProbeReply(_)
         | TxnMessage::BundleVote(_)
         | TxnMessage::BundleEnded(_)
-        | TxnMessage::TxnBundleReply(_)
-        | TxnMessage::AskGuests(_)
-        | TxnMessage::Guests(_) => Some(RoleKind::Coordinator),
+        | TxnMessage::StepBatchReply(_)
+        | TxnMessage::AskMovedAccounts(_)
+        | TxnMessage::MovedAccounts(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
         TxnMessage::LogPosition(_) | TxnMessage::Reminder(_) => Some(RoleKind::Replica),
         TxnMessage::Call(_) | TxnMessage::Answer(_) => Some(RoleKind::Placer),
@@ -268,14 +268,17 @@ impl<S: ServingRole> GroupRole<S> {
                 }
             }
             (LocalMessage::Pulled(pulled), RolePhase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
-            (LocalMessage::Room(free_space), RolePhase::Serving(serving)) => serving.on_free_space(free_space),
+            (LocalMessage::FreeSpace(free_space), RolePhase::Serving(serving)) => serving.on_free_space(free_space),
             (LocalMessage::Closings(requests), RolePhase::Serving(serving)) => serving.on_closings(requests, &mut cx),
             (
-                LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_) | LocalMessage::Closings(_),
+                LocalMessage::Events(_)
+                | LocalMessage::Pulled(_)
+                | LocalMessage::FreeSpace(_)
+                | LocalMessage::Closings(_),
                 RolePhase::Following(_),
             ) => {}
             (LocalMessage::Owners(owners), _) => learn_owners(owners, &mut cx),
-            (LocalMessage::Guests(lists), _) => cx.learn_locations(lists),
+            (LocalMessage::MovedAccounts(lists), _) => cx.learn_locations(lists),
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
     }
@@ -323,7 +326,7 @@ impl<S: ServingRole> GroupRole<S> {
 
     fn on_txn(&mut self, from: Address, relay: Option<Address>, message: TxnMessage, now: Time, effects: &mut Effects) {
         let is_own = from.group == self.shared.me.group;
-        if is_own && !matches!(message, TxnMessage::AskGuests(_) | TxnMessage::Guests(_)) {
+        if is_own && !matches!(message, TxnMessage::AskMovedAccounts(_) | TxnMessage::MovedAccounts(_)) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, of this group itself"));
         }
         if self.shared.leaders.is_closed(from.group) {
@@ -353,9 +356,9 @@ impl<S: ServingRole> GroupRole<S> {
                     serving.on_link_lost(from.node, &mut cx);
                 }
             }
-            (_, TxnMessage::AskGuests(ask)) => cx.on_locations_request(from, &ask),
+            (_, TxnMessage::AskMovedAccounts(ask)) => cx.on_locations_request(from, &ask),
             // A group is only believed about its own shards.
-            (_, TxnMessage::Guests(list)) => {
+            (_, TxnMessage::MovedAccounts(list)) => {
                 let is_owner =
                     cx.shared.map.ownership(list.of.shard).is_some_and(|ownership| ownership.owner == from.group);
                 cx.learn_locations(is_owner.then_some(list));

@@ -126,8 +126,8 @@ impl DecodedEntry {
             Command::Client(Submission { command, .. }) => {
                 Box::new(decode_body(command, end, commit).take_while(move |_| self.is_wanted(end)))
             }
-            Command::TxnBundle(bundle) => {
-                let mut steps = bundle.steps();
+            Command::StepBatch(batch) => {
+                let mut steps = batch.steps();
                 let located = std::iter::from_fn(move || Some((steps.next()?, end - steps.remaining())));
                 let wanted = located.take_while(move |_| self.is_wanted(end));
                 Box::new(wanted.filter_map(move |(step, step_end)| decode_step(&step, step_end, commit)))
@@ -215,7 +215,7 @@ fn may_have_transactions(command: &Command) -> bool {
         Command::Client(Submission { command, .. }) => {
             matches!(command.kind, CommandKind::Transaction | CommandKind::TransactionsAtOnce)
         }
-        Command::TxnBundle(_) => true,
+        Command::StepBatch(_) => true,
         other => action_of(other).is_some_and(EncodedAction::is_transaction),
     }
 }

@@ -11,10 +11,10 @@ use drachma_protocol::format::OLDEST;
 use drachma_protocol::ids::{Attempt, CommandRef, Slot, TxnId};
 use drachma_protocol::log::entry;
 use drachma_protocol::log::lineage::Leadership;
-use drachma_protocol::message::bundle::BundleSteps;
 use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use drachma_protocol::message::moves::{MoveCommand, MoveOutput};
+use drachma_protocol::message::step_batch::BatchedSteps;
 use drachma_protocol::model::{Action, Members, PeriodFence};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime};
@@ -48,8 +48,8 @@ pub(crate) struct EntryCursor {
     position: CommandEnd,
     // The number of commands that are not yet decoded.
     remaining: u32,
-    // The rest of the last command, if that is a bundle of transactions.
-    steps: BundleSteps,
+    // The rest of the last command, if that is a step batch.
+    steps: BatchedSteps,
     next: CommandRef,
     start: Option<LeaderStart>,
     members: Option<Members>,
@@ -124,7 +124,7 @@ impl EntryCursor {
             entry: Bytes::new(),
             position: CommandEnd { offset: 0, entry: decoded },
             remaining: 0,
-            steps: BundleSteps::default(),
+            steps: BatchedSteps::default(),
             next: CommandRef { slot, index: 0 },
             start: None,
             members: None,
@@ -188,8 +188,8 @@ impl EntryCursor {
         }
         self.position.offset = self.entry.len() - reader.remaining();
         self.next.index += 1;
-        if let Command::TxnBundle(bundle) = &command {
-            self.steps = bundle.clone().steps();
+        if let Command::StepBatch(batch) = &command {
+            self.steps = batch.clone().steps();
         }
         Some(command)
     }
@@ -329,7 +329,7 @@ impl LedgerState {
             }
             Command::Bundle(bundle) => return BundlePreparation::open(self, bundle, outputs).map(ApplyJob::Preparing),
             Command::BundleEnd(end) => return BundleResolution::open(self, end, outputs).map(ApplyJob::Ending),
-            Command::TxnBundle(_) => {} // Its steps follow.
+            Command::StepBatch(_) => {} // Its steps follow.
             Command::Move(command) => return apply_move_command(self, command, outputs),
             Command::Catalog(numbered) => {
                 let (number, command) = *numbered;

@@ -39,7 +39,7 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Read(_)
         | Command::Forget(_)
         | Command::Bundle(_)
-        | Command::TxnBundle(_)
+        | Command::StepBatch(_)
         | Command::Move(_)
         | Command::Catalog(_)
         | Command::Fence(_)

@@ -4,8 +4,8 @@
 //! the bundle's *end* carries the verdicts. Refusals and verdicts are paired with the transfer's index.
 
 use drachma_protocol::ids::BundleId;
-use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd};
+use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::message::txn::{BundleRefusal, BundleRefusals};
 use drachma_protocol::model::Reply;
 use drachma_protocol::wire::codec::Nothing;
@@ -268,7 +268,7 @@ fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
         let mut alone = LedgerFixture::new(group);
         let mut together = LedgerFixture::new(group);
         let expected = alone.run(steps.clone());
-        let outputs = together.run([bundle_commands(steps, group), vec![after]].concat());
+        let outputs = together.run([batch_steps(steps, group), vec![after]].concat());
         let Some((ApplyOutput::Client(client), of_steps)) = outputs.split_last() else { panic!("{outputs:?}") };
         assert_eq!((of_steps, client.command.index), (&expected[..], 1));
         let is_queued = |output: &ApplyOutput| {

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use drachma_protocol::message::bundle::{TxnBundle, bundle_commands};
 use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::command::Forget;
 use drachma_protocol::message::operator::Totals;
+use drachma_protocol::message::step_batch::{StepBatch, batch_steps};
 use drachma_protocol::model::{Condition, Decision, HeldCondition, Operation, Record, Transaction};
 use drachma_protocol::wire::codec::from_slice;
 
@@ -148,12 +148,12 @@ fn first_steps() -> Vec<Command> {
     steps.extend((0..39).map(|number| across(G1, number).begin()));
     steps.push(across(G1, 0).decide(Verdict::Commit, Vec::new()));
     steps.extend((0..39).map(|number| across(G2, number).prepare()));
-    let mut commands = bundle_commands(steps, G1);
+    let mut commands = batch_steps(steps, G1);
 
-    // The unread end of a bundle must not shift the keys of the commands after it.
-    let Some(Command::TxnBundle(last)) = commands.pop() else { panic!("the prepares are bundled") };
+    // The unread end of a batch must not shift the keys of the commands after it.
+    let Some(Command::StepBatch(last)) = commands.pop() else { panic!("the prepares are bundled") };
     let body = [&last.body[..], &[0; 50]].concat().into();
-    commands.push(Command::TxnBundle(TxnBundle { body, ..last }));
+    commands.push(Command::StepBatch(StepBatch { body, ..last }));
     commands.extend([across(G1, 39).begin(), across(G2, 39).prepare()]);
     commands
 }
@@ -177,7 +177,7 @@ fn results_do_not_depend_on_how_many_steps_are_decoded_ahead() {
     let Command::Begin(valid) = across(G1, 40).begin() else { unreachable!("it is one") };
     let action = from_slice(&to_vec(&(2u8, Bytes::from_static(b"malformed")))).unwrap();
     let mut commands = first_steps();
-    commands.extend(bundle_commands([Command::Begin(Begin { action, ..valid.clone() }), Command::Begin(valid)], G1));
+    commands.extend(batch_steps([Command::Begin(Begin { action, ..valid.clone() }), Command::Begin(valid)], G1));
     commands.push(at_once(&payments(0..2)));
     let first = encoded(60, commands);
 
@@ -186,7 +186,7 @@ fn results_do_not_depend_on_how_many_steps_are_decoded_ahead() {
     let decisions = (1..=40).map(|number| across(G1, number).decide(verdicts[number % 4], Vec::new()));
     let resolutions = (0..40).map(|number| across(G2, number).resolve(Verdict::Commit, Vec::new()));
     // This date has a longer encoding than the one in the cached records.
-    let second = encoded(70_000, bundle_commands(decisions.chain(resolutions), G1));
+    let second = encoded(70_000, batch_steps(decisions.chain(resolutions), G1));
 
     let mut ledger = bootstrapped();
     let expected = [apply(&mut ledger, &first, None), apply(&mut ledger, &second, None)];

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use crate::format::OLDEST;
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, TxnId};
 use crate::log::entry;
-use crate::message::bundle::TxnBundle;
 use crate::message::moves::MoveCommand;
+use crate::message::step_batch::StepBatch;
 use crate::model::{
     EncodedAction, Grant, Member, Members, OperationReply, Outcome, PeriodFence, Rejection, Reply, TransferResult,
     TxnName, UserName,
@@ -204,13 +204,13 @@ pub enum Command {
     /// Makes all later timestamps greater than this one, so that the watermark of an idle group reaches a reader's cut.
     Advance(Timestamp),
     /// Any group of a transaction: many `Begin` and `Decide`, or many `Prepare` and `Resolve` commands.
-    TxnBundle(TxnBundle),
+    StepBatch(StepBatch),
     /// Raises the group's fence for a ledger, unless the date is still to come.
     Fence(PeriodFence),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => TxnBundle, 15 => Fence, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => StepBatch, 15 => Fence, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -229,7 +229,7 @@ impl Command {
             | Command::Begin(Begin { by, .. })
             | Command::Prepare(Prepare { by, .. })
             | Command::Cancel(Cancel { by, .. }) => std::slice::from_ref(by),
-            Command::Bundle(Bundle { by, .. }) | Command::TxnBundle(TxnBundle { by, .. }) => &by.grants,
+            Command::Bundle(Bundle { by, .. }) | Command::StepBatch(StepBatch { by, .. }) => &by.grants,
             Command::Decide(_)
             | Command::Resolve(_)
             | Command::Forget(_)
@@ -256,7 +256,7 @@ impl Command {
     /// The user who asked for one of its transfers or transactions, by its index.
     pub fn user(&self, index: u32) -> Option<&UserName> {
         match self {
-            Command::Bundle(Bundle { by, .. }) | Command::TxnBundle(TxnBundle { by, .. }) => by.of(index).user(),
+            Command::Bundle(Bundle { by, .. }) | Command::StepBatch(StepBatch { by, .. }) => by.of(index).user(),
             _ => self.grants().first()?.user(),
         }
     }

@@ -160,11 +160,11 @@ pub enum OrderResult {
     /// The source reaches no majority of the target. Only for accounts.
     TargetDown,
     /// The cluster would have more than [`MOVED_PER_CLUSTER_LIMIT`] moved accounts.
-    TooManyGuests,
+    TooManyMovedAccounts,
 }
 wire_tags!(OrderResult {
     1 => Accepted, 2 => Outdated, 3 => SameGroup, 4 => NoSuchGroup, 5 => OtherTarget, 6 => TooMany, 7 => NotMoving,
-    8 => Invalid, 9 => TargetDown, 10 => TooManyGuests,
+    8 => Invalid, 9 => TargetDown, 10 => TooManyMovedAccounts,
 });
 
 /// A command of a move. `Expect`, `Import` and `End` are for the log of the target, the others for that of the source.

@@ -58,7 +58,7 @@ pub enum OperatorCall {
     /// Rates and latencies since the previous such request. To [`GroupId::NONE`].
     Performance(NoArguments),
     /// Hand leadership over to another node. Only for the leader; other nodes refuse it, as they do commands.
-    LeaderTransfer(LeaderTransferCall),
+    LeaderHandover(LeaderHandoverCall),
     Keys(KeysCall),
     /// Admit the new data directory of a node that has lost its old one. Only for the leader; other nodes refuse it, as
     /// they do commands.
@@ -121,7 +121,7 @@ pub enum OperatorCall {
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
-    8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
+    8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderHandover, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Bootstrap, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
@@ -133,10 +133,10 @@ wire_enum!(OperatorCall {
 impl OperatorCall {
     /// Whether it changes the cluster, instead of reading.
     pub fn is_change(&self) -> bool {
-        use OperatorCall::{ChangeCluster, ChangeMembers, Close, Faults, LeaderTransfer, Move, ReplaceDisk, Resume};
+        use OperatorCall::{ChangeCluster, ChangeMembers, Close, Faults, LeaderHandover, Move, ReplaceDisk, Resume};
         matches!(
             self,
-            LeaderTransfer(_)
+            LeaderHandover(_)
                 | ReplaceDisk(_)
                 | Faults(_)
                 | Move(_)
@@ -178,7 +178,7 @@ pub enum OperatorAnswer {
     Totals(Totals),
     Outcomes(OutcomesPage),
     Performance(Performance),
-    LeaderTransfer(LeaderTransferDone),
+    LeaderHandover(LeaderHandoverDone),
     Keys(KeysPage),
     ReplaceDisk(ReplaceDiskDone),
     Faults(FaultsDone),
@@ -212,7 +212,7 @@ pub enum OperatorAnswer {
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
-    8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
+    8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderHandover, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Bootstrap, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => Claims, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
@@ -221,11 +221,11 @@ wire_enum!(OperatorAnswer {
     61 => FinalizeUpgrade, 70 => Access, 71 => AccessRefused,
 });
 
-strict_field!(LeaderPhase, LeaderTransferResult, ReplaceDiskResult, MoveOrder, OrderResult, MovePhase, CancelReason);
+strict_field!(LeaderPhase, LeaderHandoverResult, ReplaceDiskResult, MoveOrder, OrderResult, MovePhase, CancelReason);
 tolerant! {
-    NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderTransferCall, KeysCall, ReplaceDiskCall, LeaderStatus,
+    NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderHandoverCall, KeysCall, ReplaceDiskCall, LeaderStatus,
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
-    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone,
+    Performance, LeaderHandoverDone, KeysPage, ReplaceDiskDone, BootstrapInfo, ShardsPage, MoveCall, MoveDone,
     MovesPage, MoveAccountsCall, AccountOrderCall, AccountOrderPage, MovedAccountsCall, MovedAccountsPage,
     LocateAccountsCall, LocateAccountsPage,
 }
@@ -666,7 +666,7 @@ pub struct KindPerformance {
 
 /// Hands the leadership of a group over to another node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct LeaderTransferCall {
+pub struct LeaderHandoverCall {
     /// The new leader; `None` for the most up-to-date follower.
     #[serde(default)]
     pub target: Option<NodeId>,
@@ -675,8 +675,8 @@ pub struct LeaderTransferCall {
 /// The result of a leader's handover. Except for `Moved`, the previous leader continues, unless a newer one was
 /// elected.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub enum LeaderTransferResult {
-    /// Another node leads: see [`LeaderTransferDone::leader`].
+pub enum LeaderHandoverResult {
+    /// Another node leads: see [`LeaderHandoverDone::leader`].
     Moved,
     /// The target leads already.
     Already,
@@ -691,13 +691,13 @@ pub enum LeaderTransferResult {
     /// Another handover is in progress.
     Busy,
 }
-wire_tags!(LeaderTransferResult {
+wire_tags!(LeaderHandoverResult {
     1 => Moved, 2 => Already, 3 => NotMember, 4 => Down, 5 => Lagging, 6 => NotTaken, 7 => Busy,
 });
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct LeaderTransferDone {
-    pub end: LeaderTransferResult,
+pub struct LeaderHandoverDone {
+    pub end: LeaderHandoverResult,
     /// The current leader, as far as the responding node knows.
     pub leader: NodeId,
     pub ballot: Ballot,

@@ -312,10 +312,10 @@ pub struct Heartbeat {
     /// The length that all full replicas have on their disks as chosen. Witnesses may delete the entries before it.
     pub chosen_on_all_disks: Slot,
     /// Whether the group can do without the followers whose disks are exhausted, so that they need not take entries.
-    pub excuses_exhausted: bool,
+    pub may_skip_full_disks: bool,
 }
 wire_struct!(Heartbeat {
-    ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; excuses_exhausted
+    ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; may_skip_full_disks
 });
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

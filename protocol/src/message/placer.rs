@@ -187,10 +187,10 @@ const CLOSER: u64 = 1 << 62;
 
 /// Whether events need a call. A placer can neither read the ledger, replace a map, admit a disk nor inject faults.
 fn is_for_events(call: &OperatorCall, map: &ClusterMap) -> bool {
-    use OperatorCall::{ChangeMembers, Close, LeaderStatus, LeaderTransfer, Move, Moves, ReplicaStatus};
+    use OperatorCall::{ChangeMembers, Close, LeaderHandover, LeaderStatus, Move, Moves, ReplicaStatus};
     match call {
         LeaderStatus(_) | ReplicaStatus(_) | Moves(_) | OperatorCall::Load(_) => true,
-        Move(_) | ChangeMembers(_) | Close(_) | LeaderTransfer(_) => true,
+        Move(_) | ChangeMembers(_) | Close(_) | LeaderHandover(_) => true,
         OperatorCall::MoveAccounts(_) | OperatorCall::AccountOrder(_) => true,
         OperatorCall::ChangeCluster(call) => match &call.order {
             ClusterOrder::ReserveGroup(fact) | ClusterOrder::BootstrapGroup(fact) => fact.is_data(),

@@ -1,14 +1,14 @@
 //! Two-phase commit messages between groups. They contain the sending group; the transport adds the sending node.
 //!
-//! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`, `TxnBundle`. Participant to
-//! coordinator: `Vote`, `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`, `TxnBundleReply`. In both
+//! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`, `StepBatch`. Participant to
+//! coordinator: `Vote`, `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`, `StepBatchReply`. In both
 //! directions: `Redirect`, from a node that does not lead the target group. Between any two roles: `Ping` and `Relay`,
 //! which get around a broken link.
 
 use bytes::Bytes;
 
-use super::bundle::{TxnBundle, TxnBundleReply};
 use super::command::{Bundle, BundleEnd, Prepare, Resolve};
+use super::step_batch::{StepBatch, StepBatchReply};
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardGeneration, ShardId, Slot, TxnId};
 use crate::log::lineage::{Lineage, LogMark};
 use crate::message::address::Address;
@@ -64,19 +64,19 @@ pub enum TxnMessage {
     Answer(Box<InternalAnswer>),
     /// Coordinator, whether it leads or not, to another one: asks for the moved accounts of shards. Repeated until they
     /// have arrived.
-    AskGuests(MovedAccountsRequest),
+    AskMovedAccounts(MovedAccountsRequest),
     /// Coordinator: the moved accounts of a shard of its group.
-    Guests(MovedAccountList),
+    MovedAccounts(MovedAccountList),
     /// Coordinator: many `Prepare` and `Resolve` messages.
-    TxnBundle(TxnBundle),
+    StepBatch(StepBatch),
     /// Participant: many `Vote` and `Resolved` messages.
-    TxnBundleReply(TxnBundleReply),
+    StepBatchReply(StepBatchReply),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
     9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 15 => Ping,
-    16 => Relay, 17 => LogPosition, 18 => Reminder, 24 => Call, 25 => Answer, 30 => AskGuests, 31 => Guests,
-    32 => TxnBundle, 33 => TxnBundleReply,
+    16 => Relay, 17 => LogPosition, 18 => Reminder, 24 => Call, 25 => Answer, 30 => AskMovedAccounts, 31 => MovedAccounts,
+    32 => StepBatch, 33 => StepBatchReply,
 });
 
 impl TxnMessage {
@@ -102,10 +102,10 @@ impl TxnMessage {
             TxnMessage::Reminder(message) => message.group,
             TxnMessage::Call(message) => message.group,
             TxnMessage::Answer(message) => message.group,
-            TxnMessage::AskGuests(message) => message.group,
-            TxnMessage::Guests(list) => list.of.owner,
-            TxnMessage::TxnBundle(message) => message.home,
-            TxnMessage::TxnBundleReply(message) => message.group,
+            TxnMessage::AskMovedAccounts(message) => message.group,
+            TxnMessage::MovedAccounts(list) => list.of.owner,
+            TxnMessage::StepBatch(message) => message.home,
+            TxnMessage::StepBatchReply(message) => message.group,
         }
     }
 }

@@ -124,7 +124,7 @@ fn order(one: &Change, other: &Change) -> Ordering {
         (one, other) => {
             let by_content = || {
                 let [one, other] = [one, other].map(|row| row.transfer_and_sides().map(|(transfer, _)| transfer));
-                planted!(Bug::TwinRowsUnpaired => Ordering::Equal, else one.cmp(&other))
+                planted!(Bug::SidesPairedById => Ordering::Equal, else one.cmp(&other))
             };
             rank(one).cmp(&rank(other)).then_with(by_content)
         }
@@ -142,7 +142,7 @@ fn join(rows: &mut [Change]) -> bool {
     let of = |wanted| rows.iter().filter(move |row| sides(row) == Some(wanted));
     let mut debits = of(Sides::Debit);
     let mut credits = of(Sides::Credit);
-    let is_single = planted!(Bug::TwinRowsUnpaired => rows.len() <= 2, else true);
+    let is_single = planted!(Bug::SidesPairedById => rows.len() <= 2, else true);
     loop {
         match (debits.next(), credits.next()) {
             (None, None) => break,

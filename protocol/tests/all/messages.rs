@@ -12,7 +12,6 @@ use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply};
 use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysRequest, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, RowsPage,
     RowsRequest, ShardKeys, StreamOrigin,
@@ -55,12 +54,12 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::message::operator::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall,
     AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Counter, HistoryStatus, InDoubtPage,
-    InDoubtRow, KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
-    LeaderTransferResult, LedgerTotals, LocateAccountsCall, LocateAccountsPage, LogPage, MoveAccountsCall, MoveCall,
-    MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments, NodeStatus,
-    OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest, PostedPage,
-    ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RunningClosing, ShardStatus, ShardsPage,
-    StuckClosing, Totals,
+    InDoubtRow, KeysCall, KeysPage, KindPerformance, LeaderHandoverCall, LeaderHandoverDone, LeaderHandoverResult,
+    LeaderPhase, LeaderStatus, LedgerTotals, LocateAccountsCall, LocateAccountsPage, LogPage, MoveAccountsCall,
+    MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments,
+    NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest,
+    PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RunningClosing, ShardStatus,
+    ShardsPage, StuckClosing, Totals,
 };
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
@@ -76,6 +75,7 @@ use drachma_protocol::message::report::{
     BeyondPass, LinesPage, PageLine, PostingsPass, ReportAnswer, ReportCall, ReportPageRequest, ReportPass, SortedPage,
     SortedPass,
 };
+use drachma_protocol::message::step_batch::{StepBatch, StepBatchReply};
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleRefusal, BundleVote, Inquire, LogPosition, MovedAccountsRequest, Ping, Probe, ProbeReply,
@@ -269,7 +269,7 @@ fn every_definition_matches_the_code() {
         AccountsCall, PageCall, OutcomesCall, LeaderStatus, ReplicaStatus, NodeStatus, ActorStatus,
         Counter, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, InDoubtRow, Totals,
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
-        LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
+        LeaderHandoverCall, LeaderHandoverDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
         GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
         BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus, StuckClosing, RunningClosing,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
@@ -284,7 +284,7 @@ fn every_definition_matches_the_code() {
     );
     choices!(definitions, checked, named, ALL:
         Caller, ConnectionRefusal, CommandKind, Reason, CreateResult, RefusalReason, LeaderPhase, Sides,
-        LeaderTransferResult, ReplaceDiskResult, Level, PendingState, FailpointStep, AccountSkipReason, OrderResult,
+        LeaderHandoverResult, ReplaceDiskResult, Level, PendingState, FailpointStep, AccountSkipReason, OrderResult,
         MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact
     );
     records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
@@ -356,7 +356,7 @@ fn every_definition_matches_the_code() {
     checked.insert("LineKey".to_owned());
     choices!(definitions, checked, owned, KINDS: Action);
     records!(definitions, checked:
-        Age, BundleId, MoveId, LogStart, RememberedAck, TxnBundle, TxnBundleReply, Prepare, Resolve, Bundle, BundleEnd,
+        Age, BundleId, MoveId, LogStart, RememberedAck, StepBatch, StepBatchReply, Prepare, Resolve, Bundle, BundleEnd,
         LeaderStart, BundleGrants, Submission, Begin, Decide, Forget, ReadCommand, Cancel, MoveOffer, MovePiece,
         MoveEnd, MoveProgress, StreamId, HistoryCursor, MoveSeal, HostRefusal, Handover, ShardSummary, PreVoteRequest,
         PreVoteReply, PaxosPrepare, Promise, Synchronise, Accept, Accepted, Commit, Heartbeat, HeartbeatAck,

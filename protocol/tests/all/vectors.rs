@@ -18,7 +18,7 @@ use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, NoArguments, OperatorAnswer, OperatorCall,
+    LeaderHandoverCall, LeaderHandoverDone, LeaderHandoverResult, NoArguments, OperatorAnswer, OperatorCall,
     ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
 };
 use drachma_protocol::model::{
@@ -420,7 +420,7 @@ fn requests() -> Vec<Value> {
         (
             "have another node lead",
             1,
-            Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(NodeId(2)) })),
+            Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target: Some(NodeId(2)) })),
         ),
         (
             "the disk of a node was replaced",
@@ -480,7 +480,7 @@ fn responses() -> Vec<Value> {
     let lagging = Refused { why: RefusalReason::Lagging, leader: Some(NodeId(3)), after: Span(0) };
     let ballot = Ballot { round: 7, replica: ReplicaId(2) };
     let grant = Grant::new("payments".parse().unwrap(), &[UserRole::Poster], Some(vec![1, 2]), None).unwrap();
-    let moved = LeaderTransferDone { end: LeaderTransferResult::Moved, leader: NodeId(2), ballot };
+    let moved = LeaderHandoverDone { end: LeaderHandoverResult::Moved, leader: NodeId(2), ballot };
     let replica = Some(ReplicaId(4));
     let admitted = ReplaceDiskDone { end: ReplaceDiskResult::Admitted, replica, leader: NodeId(2), ballot };
     let responses = [
@@ -524,7 +524,7 @@ fn responses() -> Vec<Value> {
         ),
         ("keys and accounts of a group", Response::Queried(QueryDone { slot: Slot(1234), found: Some(found()) })),
         ("something is in doubt", Response::Queried(QueryDone { slot: Slot(1234), found: None })),
-        ("the leader transfer is done", Response::Operator(OperatorAnswer::LeaderTransfer(moved))),
+        ("the leader transfer is done", Response::Operator(OperatorAnswer::LeaderHandover(moved))),
         ("the new disk is admitted", Response::Operator(OperatorAnswer::ReplaceDisk(admitted))),
         ("the leader's own disk has it", written(WriteResult::Accepted(Nothing {}), 0)),
         (

@@ -4,7 +4,7 @@ use drachma_actors::placer::{GoalRefusal, members_refusal};
 use drachma_client::ClientError;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
-use drachma_protocol::message::operator::{LeaderTransferResult, OperatorAnswer, ReplaceDiskResult};
+use drachma_protocol::message::operator::{LeaderHandoverResult, OperatorAnswer, ReplaceDiskResult};
 use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
 use drachma_protocol::placement::event::{EventState, STEPS_LIMIT, SkipCause, StepSkip, TEXT_LIMIT};
 
@@ -195,7 +195,7 @@ pub enum Error {
     NeverLeads { node: NodeId, group: GroupId, role: Role },
     /// `leader` leads the group instead of `node`.
     #[error("{}", handover_refusal(*.node, *.group, *.leader, *.end))]
-    HandoverFailed { node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult },
+    HandoverFailed { node: NodeId, group: GroupId, leader: NodeId, end: LeaderHandoverResult },
     /// The new leader has not begun to serve within the timeout.
     #[error("{node} was elected leader of {group}, but does not serve yet")]
     LeaderNotServing { node: NodeId, group: GroupId },
@@ -259,7 +259,7 @@ impl Error {
             | Error::GroupIdReserved { .. }
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
-            | Error::HandoverFailed { end: LeaderTransferResult::NotMember, .. } => ErrorKind::Invalid,
+            | Error::HandoverFailed { end: LeaderHandoverResult::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
             | Error::NoClaim { .. }
             | Error::MovesLost { .. }
@@ -329,16 +329,16 @@ fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskResult) -> String 
     }
 }
 
-fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderTransferResult) -> String {
+fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderHandoverResult) -> String {
     let leads = format!("{leader} leads {group}");
     match end {
-        LeaderTransferResult::Moved | LeaderTransferResult::Already => {
+        LeaderHandoverResult::Moved | LeaderHandoverResult::Already => {
             format!("{leads}: it was elected in the meantime")
         }
-        LeaderTransferResult::NotMember => format!("{node} has no replica of {group}"),
-        LeaderTransferResult::Down => format!("{node} is unreachable or does not vote; {leads}"),
-        LeaderTransferResult::Lagging => format!("{node} is too far behind in the log; {leads}"),
-        LeaderTransferResult::NotTaken => format!("{node} did not take over in time; {leads}"),
-        LeaderTransferResult::Busy => format!("another leader transfer of {group} is in progress; {leads}"),
+        LeaderHandoverResult::NotMember => format!("{node} has no replica of {group}"),
+        LeaderHandoverResult::Down => format!("{node} is unreachable or does not vote; {leads}"),
+        LeaderHandoverResult::Lagging => format!("{node} is too far behind in the log; {leads}"),
+        LeaderHandoverResult::NotTaken => format!("{node} did not take over in time; {leads}"),
+        LeaderHandoverResult::Busy => format!("another leader transfer of {group} is in progress; {leads}"),
     }
 }

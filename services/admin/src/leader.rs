@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    LeaderPhase, LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, NoArguments, OperatorAnswer,
+    LeaderHandoverCall, LeaderHandoverDone, LeaderHandoverResult, LeaderPhase, NoArguments, OperatorAnswer,
     OperatorCall,
 };
 use tokio::time::{Instant, sleep};
@@ -29,8 +29,8 @@ pub struct CompletedHandover {
 pub async fn hand_over(admin: &Admin, group: GroupId, node: NodeId) -> Result<CompletedHandover, Error> {
     check(admin, group, node)?;
     let deadline = Instant::now() + admin.timeout;
-    let (from, LeaderTransferDone { leader, end, ballot, .. }) = request_handover(admin, group, node, deadline).await?;
-    if leader != node || !matches!(end, LeaderTransferResult::Moved | LeaderTransferResult::Already) {
+    let (from, LeaderHandoverDone { leader, end, ballot, .. }) = request_handover(admin, group, node, deadline).await?;
+    if leader != node || !matches!(end, LeaderHandoverResult::Moved | LeaderHandoverResult::Already) {
         return Err(Error::HandoverFailed { node, group, leader, end });
     }
     loop {
@@ -68,7 +68,7 @@ async fn request_handover(
     group: GroupId,
     node: NodeId,
     deadline: Instant,
-) -> Result<(NodeId, LeaderTransferDone), Error> {
+) -> Result<(NodeId, LeaderHandoverDone), Error> {
     let mut from = node;
     let mut last_error = Error::NoLeader(group);
     while Instant::now() < deadline {
@@ -77,9 +77,9 @@ async fn request_handover(
             if leader != node {
                 from = leader;
             }
-            let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
+            let call = OperatorCall::LeaderHandover(LeaderHandoverCall { target: Some(node) });
             match admin.ask(leader, group, call).await {
-                Ok(OperatorAnswer::LeaderTransfer(done)) => return Ok((from, done)),
+                Ok(OperatorAnswer::LeaderHandover(done)) => return Ok((from, done)),
                 Ok(other) => return Err(Error::unexpected(&other)),
                 Err(error) => last_error = Error::Client(error),
             }

@@ -223,7 +223,7 @@ impl Description {
                     self.add(one.id, text(one));
                 }
             }
-            Command::TxnBundle(_) => {
+            Command::StepBatch(_) => {
                 for step in command.steps() {
                     self.add_command(&step);
                 }
@@ -356,8 +356,8 @@ fn of_txn(message: &TxnMessage) -> Description {
         TxnMessage::BundleVote(m) => Description::new(bundle_vote(m)),
         TxnMessage::BundleEnd(m) => Description::new(bundle_end(m)),
         TxnMessage::BundleEnded(m) => Description::new(format!("{} has ended bundle {}", m.id.target, m.id)),
-        TxnMessage::TxnBundle(m) => Description::of_command(&Command::TxnBundle(m.clone())),
-        TxnMessage::TxnBundleReply(m) => {
+        TxnMessage::StepBatch(m) => Description::of_command(&Command::StepBatch(m.clone())),
+        TxnMessage::StepBatchReply(m) => {
             let mut description = Description::default();
             for (attempts, verb) in
                 [(&m.yes, "votes Yes on"), (&m.resolved, "has resolved"), (&m.waiting, "has queued")]
@@ -373,10 +373,10 @@ fn of_txn(message: &TxnMessage) -> Description {
         TxnMessage::LogPosition(m) => Description::new(format!("{} entries applied", m.applied)),
         TxnMessage::Call(m) => Description::new(format!("{:?}", m.call)),
         TxnMessage::Answer(m) => Description::new(format!("{:?}", m.response)),
-        TxnMessage::AskGuests(m) => {
+        TxnMessage::AskMovedAccounts(m) => {
             Description::new(format!("which accounts have moved into {} shards?", m.shards.len()))
         }
-        TxnMessage::Guests(list) => Description::new(moves::moved_accounts(std::slice::from_ref(list))),
+        TxnMessage::MovedAccounts(list) => Description::new(moves::moved_accounts(std::slice::from_ref(list))),
         TxnMessage::Ping(m) => Description::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {
             let (kind, description) =
@@ -421,7 +421,7 @@ fn of_local(message: &LocalMessage) -> Description {
             }
         }
         LocalMessage::Owners(owners) => return Description::new(moves::owners(owners)),
-        LocalMessage::Guests(lists) => return Description::new(moves::moved_accounts(lists)),
+        LocalMessage::MovedAccounts(lists) => return Description::new(moves::moved_accounts(lists)),
         LocalMessage::Pull(pull) => return Description::new(pull.stream.id),
         LocalMessage::Pulled(pulled) => return Description::new(moves::piece(&pulled.piece)),
         LocalMessage::Release(id) => return Description::new(id),
@@ -430,7 +430,7 @@ fn of_local(message: &LocalMessage) -> Description {
         | LocalMessage::Read(_)
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
-        | LocalMessage::Room(_)
+        | LocalMessage::FreeSpace(_)
         | LocalMessage::Closings(_)
         | LocalMessage::Pressure(_)
         | LocalMessage::AwaitsGroups(_)

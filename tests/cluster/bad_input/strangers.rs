@@ -49,7 +49,7 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         succession,
         acknowledged,
         chosen_on_all_disks: Slot(0),
-        excuses_exhausted: false,
+        may_skip_full_disks: false,
     };
     let paxos = [
         ("the last ballot", PaxosMessage::Prepare(prepare)),

@@ -9,7 +9,7 @@ use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, P
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::cut::{CutCall, CutRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::message::operator::{LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall};
+use drachma_protocol::message::operator::{LeaderHandoverCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall};
 use drachma_protocol::message::report::ReportCall;
 use drachma_protocol::model::{NewAccount, Operation, PlaceHold, Transaction, Transfer, UserRole};
 use drachma_protocol::time::Span;
@@ -81,7 +81,7 @@ fn calls() -> Vec<(&'static str, Call)> {
         OperatorCall::Log(PageCall { from: 0, limit: 1 }),
         OperatorCall::Totals(NoArguments {}),
         OperatorCall::LeaderStatus(NoArguments {}),
-        OperatorCall::LeaderTransfer(LeaderTransferCall { target: None }),
+        OperatorCall::LeaderHandover(LeaderHandoverCall { target: None }),
         OperatorCall::ReplaceDisk(ReplaceDiskCall { node: N1 }),
         OperatorCall::Faults(Default::default()),
     ];

@@ -203,13 +203,13 @@ impl FuzzInput<'_> {
             2 => MoveMessage::End(self.move_end()),
             3 => MoveMessage::Ended((self.move_id(), self.group())),
             4 => {
-                return TxnMessage::AskGuests(MovedAccountsRequest {
+                return TxnMessage::AskMovedAccounts(MovedAccountsRequest {
                     group: self.group(),
                     shards: vec![(self.shard(), self.generation())],
                 });
             }
             5 => {
-                return TxnMessage::Guests(MovedAccountList {
+                return TxnMessage::MovedAccounts(MovedAccountList {
                     of: self.ownership(),
                     accounts: self.few_accounts().into(),
                 });

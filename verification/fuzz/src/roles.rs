@@ -296,7 +296,7 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 succession,
                 acknowledged,
                 chosen_on_all_disks: start,
-                excuses_exhausted: round % 2 == 1,
+                may_skip_full_disks: round % 2 == 1,
             })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),

@@ -8,7 +8,6 @@ use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration,
     ShardId, Slot, TransferId, TxnId,
 };
-use drachma_protocol::message::bundle::{TxnBundle, TxnBundleReply, bundle_commands};
 use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
@@ -18,11 +17,12 @@ use drachma_protocol::message::command::{
 use drachma_protocol::message::cut::{CheckRequest, CompletenessRequest, CutCall, CutRequest, TrialBalanceRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
-    AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
+    AccountsCall, LeaderHandoverCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
 };
 use drachma_protocol::message::report::{
     BeyondPass, PostingsPass, ReportCall, ReportPageRequest, ReportPass, SortedPass,
 };
+use drachma_protocol::message::step_batch::{StepBatch, StepBatchReply, batch_steps};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleRefusal, BundleVote, Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
 };
@@ -368,7 +368,7 @@ impl FuzzInput<'_> {
                 Call::Operator(if self.once_in(3) {
                     replace_disk
                 } else {
-                    OperatorCall::LeaderTransfer(LeaderTransferCall { target })
+                    OperatorCall::LeaderHandover(LeaderHandoverCall { target })
                 })
             }
             19 => Call::Operator(self.pick(&[OperatorCall::LeaderStatus, OperatorCall::ReplicaStatus])(nothing)),
@@ -406,13 +406,13 @@ impl FuzzInput<'_> {
         }
         let group = self.group();
         match self.below(18) {
-            16 => TxnMessage::TxnBundle(self.txn_bundle(attempt, known)),
+            16 => TxnMessage::StepBatch(self.step_batch(attempt, known)),
             17 => {
                 let [yes, resolved, waiting] = [(); 3]
                     .map(|()| known.iter().chain([&(txn, attempt)]).filter(|_| self.once_in(4)).copied().collect());
                 let counter = self.number();
                 let at = self.moment();
-                TxnMessage::TxnBundleReply(TxnBundleReply { group, counter, at, yes, resolved, waiting })
+                TxnMessage::StepBatchReply(StepBatchReply { group, counter, at, yes, resolved, waiting })
             }
             0 => TxnMessage::Prepare(self.prepare()),
             1 => {
@@ -518,7 +518,7 @@ impl FuzzInput<'_> {
 
     /// New prepares like `attempt`, and commits of these and of `known` attempts. Sometimes damaged, or for another
     /// group.
-    fn txn_bundle(&mut self, attempt: Attempt, known: &[(TxnId, Attempt)]) -> TxnBundle {
+    fn step_batch(&mut self, attempt: Attempt, known: &[(TxnId, Attempt)]) -> StepBatch {
         let mut steps = Vec::new();
         let mut known = known.to_vec();
         known.retain(|(_, other)| other.home == attempt.home);
@@ -538,9 +538,9 @@ impl FuzzInput<'_> {
             }
         }
         // The steps at the home are encoded in the same way.
-        let mut bundle = match bundle_commands(steps, GroupId::NONE).pop() {
-            Some(Command::TxnBundle(bundle)) => bundle,
-            _ => TxnBundle { home: attempt.home, body: self.bytes(), by: self.bundle_grants(), ..TxnBundle::default() },
+        let mut bundle = match batch_steps(steps, GroupId::NONE).pop() {
+            Some(Command::StepBatch(batch)) => batch,
+            _ => StepBatch { home: attempt.home, body: self.bytes(), by: self.bundle_grants(), ..StepBatch::default() },
         };
         bundle.target = if self.once_in(8) { self.group() } else { OWN_GROUP };
         if self.once_in(8) {
@@ -604,7 +604,7 @@ impl FuzzInput<'_> {
             },
             11 if self.once_in(2) => {
                 let attempt = if self.once_in(2) { self.own_attempt(leader) } else { self.attempt() };
-                Command::TxnBundle(self.txn_bundle(attempt, &[]))
+                Command::StepBatch(self.step_batch(attempt, &[]))
             }
             11 => Command::Bundle(self.bundle()),
             12 => Command::BundleEnd(self.bundle_end()),

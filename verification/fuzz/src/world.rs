@@ -377,8 +377,8 @@ impl World {
     /// Records the attempt mentioned in a message.
     pub(crate) fn learn(&mut self, message: &TxnMessage) {
         let attempt = match message {
-            TxnMessage::TxnBundle(bundle) => {
-                let prepares = bundle.clone().steps().filter_map(|step| match step {
+            TxnMessage::StepBatch(batch) => {
+                let prepares = batch.clone().steps().filter_map(|step| match step {
                     Command::Prepare(prepare) => Some(TxnMessage::Prepare(prepare)),
                     _ => None,
                 });
@@ -387,7 +387,7 @@ impl World {
                 }
                 return;
             }
-            TxnMessage::TxnBundleReply(reply) => {
+            TxnMessage::StepBatchReply(reply) => {
                 for vote in reply.votes() {
                     self.learn(&TxnMessage::Vote(vote));
                 }
@@ -407,8 +407,8 @@ impl World {
             | TxnMessage::Call(_)
             | TxnMessage::Answer(_)
             | TxnMessage::Ping(_)
-            | TxnMessage::AskGuests(_)
-            | TxnMessage::Guests(_)
+            | TxnMessage::AskMovedAccounts(_)
+            | TxnMessage::MovedAccounts(_)
             | TxnMessage::Relay(_) => return,
         };
         if !self.known.contains(&attempt) && self.known.len() < 64 {

@@ -89,7 +89,7 @@ fn random_histories_pass_and_planted_bugs_do_not() {
     for (bug, part) in [
         ("DerivedIdTaken", "two operations with one derived id"),
         ("DateUnbounded", "beyond the calendar"),
-        ("TwinRowsUnpaired", "Unpaired"),
+        ("SidesPairedById", "Unpaired"),
     ] {
         if AVAILABLE {
             plant(Some(bug));

@@ -195,15 +195,15 @@ bugs! {
         "A home prepares a bundle that a lagging coordinator has proposed for an earlier leadership.";
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes.";
-    BundledVotesAllYes = "bundled-votes-all-yes", Safety:
+    BatchedVotesAllYes = "batched-votes-all-yes", Safety:
         "A participant lists a refusal among the yes votes of a bundle.";
-    BundledVotesAtFirst = "bundled-votes-at-first", Safety:
+    BatchedVotesAtFirst = "batched-votes-at-first", Safety:
         "The votes of a bundle have the timestamp of the first one, not the greatest.";
-    BundledCommitsEarly = "bundled-commits-early", Safety:
+    BatchedCommitsEarly = "batched-commits-early", Safety:
         "Commits are sent to the participants together with their proposal, before a cancel is ruled out.";
     BundleEndsTogether = "bundle-ends-together", Liveness:
         "No transaction is decided until all that began with it have their votes, so a lost group keeps others in doubt.";
-    TxnBundleHasOneUser = "txn-bundle-has-one-user", Safety:
+    StepBatchHasOneUser = "step-batch-has-one-user", Safety:
         "All transactions of a bundle get the grant of its first one.";
     VotesForgotten = "votes-forgotten", Safety:
         "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy.";
@@ -443,7 +443,7 @@ bugs! {
     OutcomesUnfiltered = "outcomes-unfiltered", Safety:
         "The stream shows every reader all outcomes, because they have no ledger.";
     NewerLevelRead = "newer-level-read", Safety: "A reader continues at a format version above its own.";
-    TwinRowsUnpaired = "twin-rows-unpaired", Safety: "A reader pairs the sides of postings by their ids alone.";
+    SidesPairedById = "sides-paired-by-id", Safety: "A reader pairs the sides of postings by their ids alone.";
     DerivedIdTaken = "derived-id-taken", Safety:
         "An operation may have the id that its transaction derives for another one.";
     DateUnbounded = "date-unbounded", Safety: "Effective dates and expiries may be after 9998.";

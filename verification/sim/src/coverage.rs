@@ -14,7 +14,7 @@ use drachma_protocol::message::client::{Call, RefusalReason, Response};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::members::{CloseResult, MembersResult};
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, OrderResult};
-use drachma_protocol::message::operator::{LeaderTransferResult, ReplaceDiskResult};
+use drachma_protocol::message::operator::{LeaderHandoverResult, ReplaceDiskResult};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 
@@ -38,12 +38,12 @@ names! {
         NotLeader, NoQuorum, Overloaded, Moved, Expired, Malformed, WrongNode, Lagging, Level, Denied, Deposed,
     }
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
-    LEADER_TRANSFERS, leader_transfer of LeaderTransferResult: {
+    LEADER_HANDOVERS, leader_handover of LeaderHandoverResult: {
         Moved, Already, NotMember, Down, Lagging, NotTaken, Busy
     }
     ADMISSIONS, admission of ReplaceDiskResult: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     ORDERS, order of OrderResult: {
-        Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests,
+        Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyMovedAccounts,
     }
     MEMBER_ORDERS, member_order of MembersResult: {
         Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum, HasHole,
@@ -93,8 +93,8 @@ pub enum Wire {
     BrokenAfterHealing,
 }
 
-/// What bundles of transactions contain: the steps that roles propose, and what participants report.
-const BUNDLED: &[&str] = &["Begin", "Decide", "Prepare", "Resolve", "several users", "Vote", "Resolved", "waiting"];
+/// What step batches contain: the steps that roles propose, and what participants report.
+const BATCHED: &[&str] = &["Begin", "Decide", "Prepare", "Resolve", "several users", "Vote", "Resolved", "waiting"];
 
 /// The kinds of stalls within a node, and their consequences.
 const STALLS: &[&str] = &[
@@ -258,8 +258,8 @@ pub enum CoverageKind {
     Local,
     /// Votes as sent.
     Vote,
-    /// The contents of bundles of transactions.
-    Bundled,
+    /// The contents of step batches.
+    Batched,
     /// Requests.
     Call,
     /// The commands among the requests.
@@ -269,7 +269,7 @@ pub enum CoverageKind {
     /// The refusals among the responses.
     Refusal,
     /// Results of handovers of leadership.
-    LeaderTransfer,
+    LeaderHandover,
     /// Results of replacing lost disks.
     Admission,
     /// Results of orders to move shards or accounts.
@@ -318,12 +318,12 @@ impl CoverageKind {
         CoverageKind::Txn,
         CoverageKind::Local,
         CoverageKind::Vote,
-        CoverageKind::Bundled,
+        CoverageKind::Batched,
         CoverageKind::Call,
         CoverageKind::Command,
         CoverageKind::Response,
         CoverageKind::Refusal,
-        CoverageKind::LeaderTransfer,
+        CoverageKind::LeaderHandover,
         CoverageKind::Admission,
         CoverageKind::Order,
         CoverageKind::MoveCommand,
@@ -356,12 +356,12 @@ impl CoverageKind {
             CoverageKind::Txn => "messages between groups",
             CoverageKind::Local => "messages on a node",
             CoverageKind::Vote => "votes",
-            CoverageKind::Bundled => "in bundles of transactions",
+            CoverageKind::Batched => "in step batches",
             CoverageKind::Call => "requests",
             CoverageKind::Command => "commands of clients",
             CoverageKind::Response => "answers",
             CoverageKind::Refusal => "refusals",
-            CoverageKind::LeaderTransfer => "ends of leader transfers",
+            CoverageKind::LeaderHandover => "ends of leader transfers",
             CoverageKind::Admission => "ends of admissions",
             CoverageKind::Order => "results of orders to move",
             CoverageKind::MoveCommand => "commands of moves",
@@ -398,12 +398,12 @@ impl CoverageKind {
             CoverageKind::Txn => first(TxnMessage::KINDS),
             CoverageKind::Local => LocalMessage::KINDS.to_vec(),
             CoverageKind::Vote => VOTES.to_vec(),
-            CoverageKind::Bundled => BUNDLED.to_vec(),
+            CoverageKind::Batched => BATCHED.to_vec(),
             CoverageKind::Call => first(Call::KINDS),
             CoverageKind::Command => COMMANDS.to_vec(),
             CoverageKind::Response => first(Response::KINDS),
             CoverageKind::Refusal => WHYS.to_vec(),
-            CoverageKind::LeaderTransfer => LEADER_TRANSFERS.to_vec(),
+            CoverageKind::LeaderHandover => LEADER_HANDOVERS.to_vec(),
             CoverageKind::Admission => ADMISSIONS.to_vec(),
             CoverageKind::Order => ORDERS.to_vec(),
             CoverageKind::MoveCommand => first(MoveCommand::KINDS),
@@ -468,7 +468,7 @@ pub const UNREACHABLE: &[(CoverageKind, &str, &str)] = &[
     ),
     (CoverageKind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
     (CoverageKind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
-    (CoverageKind::Order, "TooManyGuests", "the gateway's, which is no role"),
+    (CoverageKind::Order, "TooManyMovedAccounts", "the gateway's, which is no role"),
     (CoverageKind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (
         CoverageKind::Event,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
+use drachma_protocol::message::operator::{LeaderHandoverCall, OperatorCall};
 use drachma_protocol::rng::Rng;
 
 use crate::draw::{exponential, pick};
@@ -43,7 +43,7 @@ impl LeaderMover {
             4 => Some(pick(&mut self.rng, &shape.nodes())),
             _ => Some(pick(&mut self.rng, nodes)),
         };
-        let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
+        let call = Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target }));
         (node, self.last_correlation, Request { group: *group, call })
     }
 }

@@ -324,12 +324,12 @@ fn options_for(bug: Bug) -> &'static str {
         }
         Bug::HoldExpiresWhileFrozen => "account-moves=100,shard-moves=400000,late-moves=300000,safety=60s",
         Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
-        Bug::BundledVotesAtFirst | Bug::BundledVotesAllYes | Bug::BundledCommitsEarly => "flurries=50,names=15",
+        Bug::BatchedVotesAtFirst | Bug::BatchedVotesAllYes | Bug::BatchedCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds | Bug::ChargebackUncapped => "payments=100000,operations=5,safety=10s",
         Bug::FloorUnchecked => "names=50,rights=300000",
         Bug::AmountsUnbounded => "rights=300000",
-        Bug::TxnBundleHasOneUser => "flurries=50,names=15,rights=300000",
+        Bug::StepBatchHasOneUser => "flurries=50,names=15,rights=300000",
         Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => "audits=10000",
         Bug::CutByGroups | Bug::ArrivalNotRaised | Bug::RaisedToFreeze | Bug::KeyChangesStay => {
             "audits=10000,account-moves=50,shard-moves=200000"
@@ -338,7 +338,7 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::NewerLevelRead | Bug::ScanKeepsOldKeys | Bug::CutInGap | Bug::OutcomesUnchecked => "stream=40000",
         Bug::DerivedIdTaken | Bug::DateUnbounded => "hostile=50,upgrade=0,safety=5s",
         // Only the test format version lets duplicate postings in.
-        Bug::TwinRowsUnpaired => "hostile=50,upgrade=30000,kinds=none,members=0,stream=40000,safety=8s",
+        Bug::SidesPairedById => "hostile=50,upgrade=30000,kinds=none,members=0,stream=40000,safety=8s",
         Bug::ListByPosition => "books=10000,names=50,account-moves=50,shard-moves=400000",
         Bug::ReportBeyondCut | Bug::RunsByPostingDate => "books=10000,payments=200000",
         Bug::ClientFences | Bug::LedgerKeysOpen | Bug::ReservedKeysWritable => "books=10000",

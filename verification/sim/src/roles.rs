@@ -228,7 +228,7 @@ impl SimulatedRoleFactory for RealRoles {
             Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
             Call::Operator(
                 OperatorCall::LeaderStatus(_)
-                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::LeaderHandover(_)
                 | OperatorCall::ReplaceDisk(_)
                 | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::ChangeMembers(_),

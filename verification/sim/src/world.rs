@@ -348,7 +348,7 @@ impl<'a> World<'a> {
 
             // The operators.
             Event::Creation => self.creation.on_turn(ctx, cluster, runtime),
-            Event::LeaderTransfer => leadership::on_turn(ctx, cluster, &runtime.placer_monitor, &mut self.leader_mover),
+            Event::LeaderHandover => leadership::on_turn(ctx, cluster, &runtime.placer_monitor, &mut self.leader_mover),
             Event::ShardTurn => runtime.shard_operator.on_turn(ctx, cluster),
             Event::MoveOrder { group, call } => runtime.shard_operator.send_order(ctx, cluster, group, call),
             Event::MemberTurn => runtime.member_operator.on_turn(ctx, cluster, &mut runtime.shard_operator),
@@ -443,7 +443,7 @@ fn schedule_first_turns(ctx: &mut Context<'_>) {
     let turns = [
         (true, SAMPLE_EVERY, Event::Sample),
         (swarm.malformed_client, SAMPLE_EVERY, Event::HostileTurn),
-        (swarm.leader_transfers.is_some(), SAMPLE_EVERY, Event::LeaderTransfer),
+        (swarm.leader_handovers.is_some(), SAMPLE_EVERY, Event::LeaderHandover),
         (swarm.payments.is_some(), SAMPLE_EVERY, Event::Shop(ShopAlarm::Customer)),
         (swarm.controls.is_some(), SAMPLE_EVERY, Event::Shop(ShopAlarm::Case)),
         (swarm.controls.is_some(), SAMPLE_EVERY, Event::Periods),

@@ -32,7 +32,7 @@ use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::members::{ClusterDone, ClusterPage};
 use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::{
-    BootstrapInfo, LeaderTransferCall, MoveDone, NoArguments, OperatorAnswer, OperatorCall,
+    BootstrapInfo, LeaderHandoverCall, MoveDone, NoArguments, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::message::placer::InternalAnswer;
 use drachma_protocol::model::Grant;
@@ -169,7 +169,7 @@ impl GatewayActor {
                 return Some(Response::refused(RefusalReason::Malformed));
             }
             Call::Operator(OperatorCall::MoveAccounts(call)) if !call.order.fits(self.locations.shards()) => {
-                let done = MoveDone { result: OrderResult::TooManyGuests };
+                let done = MoveDone { result: OrderResult::TooManyMovedAccounts };
                 return Some(Response::Operator(OperatorAnswer::MoveAccounts(done)));
             }
             _ => {}
@@ -325,7 +325,7 @@ impl GatewayActor {
     }
 
     fn hand_over(&mut self, purpose: Purpose, group: GroupId, target: Option<NodeId>) {
-        let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target }));
+        let call = Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target }));
         self.send_own(purpose, Request { group, call });
     }
 

@@ -43,7 +43,7 @@ impl Responder {
                 | OperatorCall::Deny(_)
                 | OperatorCall::Resume(_) => Responder::Gateway,
                 OperatorCall::LeaderStatus(_)
-                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::LeaderHandover(_)
                 | OperatorCall::ReplaceDisk(_)
                 | OperatorCall::FinalizeUpgrade(_)
                 | OperatorCall::ChangeMembers(_) => Responder::Role(RoleKind::Leader),
@@ -82,7 +82,7 @@ mod tests {
     use drachma_protocol::message::client::{CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
     use drachma_protocol::message::command::{ClientCommand, CommandKind};
     use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-    use drachma_protocol::message::operator::{AccountsCall, LeaderTransferCall, NoArguments, OutcomesCall, PageCall};
+    use drachma_protocol::message::operator::{AccountsCall, LeaderHandoverCall, NoArguments, OutcomesCall, PageCall};
     use drachma_protocol::time::Span;
 
     use super::*;
@@ -134,7 +134,7 @@ mod tests {
             (Call::Map(MapCall::default()), Gateway),
             (Call::Ping(PingCall { request: 1 }), Gateway),
             (Call::Operator(OperatorCall::LeaderStatus(NoArguments {})), Role(Leader)),
-            (Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: None })), Role(Leader)),
+            (Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target: None })), Role(Leader)),
             (Call::Operator(OperatorCall::ReplicaStatus(NoArguments {})), Role(Replica)),
             (Call::Operator(OperatorCall::Accounts(accounts)), Role(Replica)),
             (Call::Operator(OperatorCall::Posted(page)), Role(Replica)),

@@ -175,7 +175,7 @@ impl Batch {
                     *self.parked_steps.entry(txn).or_default() += 1;
                     self.parked.extend(self.internal.pop_front());
                 }
-                None if matches!(command, Command::TxnBundle(_))
+                None if matches!(command, Command::StepBatch(_))
                     && !self.parked.is_empty()
                     && command.steps().any(|step| is_behind(&step)) =>
                 {

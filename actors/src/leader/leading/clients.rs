@@ -6,7 +6,7 @@ use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::cut::CutCall;
 use drachma_protocol::message::level::{PositionCall, WriteCall};
 use drachma_protocol::message::members::{FinalizeUpgradeCall, MembersCall};
-use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
+use drachma_protocol::message::operator::{LeaderHandoverCall, OperatorCall, ReplaceDiskCall};
 use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Span, Time};
 
@@ -16,7 +16,7 @@ use crate::role::local::{PendingRead, QueryTicket, ReadTicket};
 
 #[derive(Debug)]
 pub(in crate::leader) enum ClientCall {
-    LeaderTransfer(LeaderTransferCall),
+    LeaderHandover(LeaderHandoverCall),
     ReplaceDisk(ReplaceDiskCall),
     ChangeMembers(MembersCall),
     FinalizeUpgrade(FinalizeUpgradeCall),
@@ -39,7 +39,7 @@ impl ClientCall {
             ClientCall::Command(PendingCommand { origin, ack_level, arrived: now, deadline, command, by: by.clone() })
         };
         Ok(match call {
-            Call::Operator(OperatorCall::LeaderTransfer(call)) => ClientCall::LeaderTransfer(call),
+            Call::Operator(OperatorCall::LeaderHandover(call)) => ClientCall::LeaderHandover(call),
             Call::Operator(OperatorCall::ReplaceDisk(call)) => ClientCall::ReplaceDisk(call),
             Call::Operator(OperatorCall::ChangeMembers(call)) => ClientCall::ChangeMembers(call),
             Call::Operator(OperatorCall::FinalizeUpgrade(call)) => ClientCall::FinalizeUpgrade(call),

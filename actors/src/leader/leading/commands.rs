@@ -482,12 +482,12 @@ mod tests {
             })
         };
         let mut leader = Pipeline(Commands::default(), 0);
-        // Only the first bundle of transactions has a step that must wait.
+        // Only the first step batch has a step that must wait.
         let later =
             [0, 1].map(resolve).into_iter().chain([Command::Bundle(Bundle::default())]).chain([2, 3].map(resolve));
-        let later = drachma_protocol::message::bundle::bundle_commands(later, GroupId(9));
+        let later = drachma_protocol::message::step_batch::batch_steps(later, GroupId(9));
         leader.0.push_internal([vec![decision(2100); 2], later].concat(), Time(0), &mut effects());
-        assert_eq!((leader.proposed(0).as_str(), leader.0.len()), ("Decide Resolve Bundle TxnBundle", 2));
+        assert_eq!((leader.proposed(0).as_str(), leader.0.len()), ("Decide Resolve Bundle StepBatch", 2));
         leader.apply(1);
         assert_eq!(leader.proposed(1), "Decide");
         leader.apply(2);

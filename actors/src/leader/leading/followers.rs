@@ -288,7 +288,7 @@ impl Followers {
     }
 
     /// Whether a follower's disk is exhausted, and the group can do without all such followers.
-    pub(super) fn excuses_exhausted(&self, common: &Common) -> bool {
+    pub(super) fn may_skip_full_disks(&self, common: &Common) -> bool {
         self.all.values().any(|follower| follower.disk() == Pressure::Exhausted)
             && self.has_quorum_below(Pressure::Exhausted, common)
     }

@@ -2,8 +2,8 @@
 //!
 //! Such a transaction has four steps, which reach the leaders from different roles at different times. With space in
 //! the window, each arrival would get its own entry, and with that its own messages and syncs. So an entry with a large
-//! bundle, which shows that many transactions are in progress, holds the next one back until it is chosen. A lone
-//! transaction has no bundle, and never waits. Nothing here affects safety.
+//! batch, which shows that many transactions are in progress, holds the next one back until it is chosen. A lone
+//! transaction has no batch, and never waits. Nothing here affects safety.
 
 use drachma_protocol::ids::Slot;
 use drachma_protocol::message::command::Command;
@@ -11,7 +11,7 @@ use drachma_protocol::time::{Span, Time};
 
 use crate::role::{Effect, Effects};
 
-/// The size in bytes from which the bundles of an entry hold the next one back: the prepares of a few payments.
+/// The size in bytes from which the batches of an entry hold the next one back: the prepares of a few payments.
 const BUSY_BYTES: usize = 512;
 /// The size in bytes from which waiting commands are worth an entry anyway, so that large batches keep their pipeline.
 pub(super) const ENOUGH_BYTES: usize = 32 * 1024;
@@ -34,8 +34,8 @@ impl BatchDelay {
 
     /// Notes the commands of a new entry.
     pub(super) fn on_proposed(&mut self, slot: Slot, commands: &[Command], now: Time) {
-        let bundled = |command: &Command| if let Command::TxnBundle(bundle) = command { bundle.body.len() } else { 0 };
-        self.0 = (commands.iter().map(bundled).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + MAX_WAIT));
+        let batched = |command: &Command| if let Command::StepBatch(batch) = command { batch.body.len() } else { 0 };
+        self.0 = (commands.iter().map(batched).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + MAX_WAIT));
     }
 
     /// Ends the wait if the entry is among the `chosen` ones. The next entry follows a turn later, so that it also has
@@ -56,18 +56,18 @@ impl BatchDelay {
 mod tests {
     use drachma_protocol::ids::{GroupId, NodeId};
     use drachma_protocol::message::address::{Address, RoleKind};
-    use drachma_protocol::message::bundle::TxnBundle;
+    use drachma_protocol::message::step_batch::StepBatch;
 
     use super::*;
 
     #[test]
     fn a_chosen_entry_ends_the_wait_with_one_more_turn() {
-        let bundle = |bytes| Command::TxnBundle(TxnBundle { body: vec![0; bytes].into(), ..TxnBundle::default() });
+        let batch = |bytes| Command::StepBatch(StepBatch { body: vec![0; bytes].into(), ..StepBatch::default() });
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
         let mut batch_delay = BatchDelay::default();
-        batch_delay.on_proposed(Slot(4), &[bundle(BUSY_BYTES - 1)], Time(0));
+        batch_delay.on_proposed(Slot(4), &[batch(BUSY_BYTES - 1)], Time(0));
         assert!(!batch_delay.is_open());
-        batch_delay.on_proposed(Slot(5), &[bundle(BUSY_BYTES - 1), bundle(1)], Time(0));
+        batch_delay.on_proposed(Slot(5), &[batch(BUSY_BYTES - 1), batch(1)], Time(0));
         let turns = [5, 6, 6].map(|chosen| {
             batch_delay.after_turn(Slot(chosen), &mut effects);
             (batch_delay.is_open(), matches!(effects.pop(), Some(Effect::Continue)))

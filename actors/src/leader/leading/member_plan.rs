@@ -8,7 +8,7 @@ use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::Span;
 
 use super::followers::Follower;
-use super::leader_transfer::best_successor;
+use super::leader_handover::best_successor;
 use super::replication::Replication;
 use crate::leader::common::Common;
 

@@ -8,7 +8,7 @@
 //!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`load_shedding`]
 //!   refuses writes when memory or disks are full.
 //! - **Levels.** [`reads`] confirms linearizable reads, and [`consistency_levels`] implements the other levels.
-//! - **The group.** [`health`] decides when to step down, [`leader_transfer`] hands leadership over, and [`digests`]
+//! - **The group.** [`health`] decides when to step down, [`leader_handover`] hands leadership over, and [`digests`]
 //!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`upgrade`].
 //!
 //! # Invariants
@@ -26,7 +26,7 @@ mod digests;
 mod followers;
 mod gathering;
 mod health;
-mod leader_transfer;
+mod leader_handover;
 mod load_shedding;
 mod log_clock;
 mod member_change;
@@ -63,7 +63,7 @@ use commands::Commands;
 use consistency_levels::PendingAcks;
 use digests::Digests;
 use health::LeaderHealth;
-use leader_transfer::{Fallback, HandoverAction, LeaderTransfers};
+use leader_handover::{Fallback, HandoverAction, LeaderHandovers};
 use log_clock::LogClock;
 use member_change::{ChangeAction, MemberChanges};
 use open_shards::OpenShards;
@@ -82,7 +82,7 @@ pub(super) struct Leading {
     acks: PendingAcks,
     health: LeaderHealth,
     // Nothing is proposed while a handover is in progress.
-    handovers: LeaderTransfers,
+    handovers: LeaderHandovers,
     members: MemberChanges,
     digests: Digests,
     // The last leaders in its log, up to itself.
@@ -131,7 +131,7 @@ impl Leading {
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health: LeaderHealth::new(now, cx.common.config.heartbeat),
-            handovers: LeaderTransfers::default(),
+            handovers: LeaderHandovers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),
             lineage,
@@ -212,7 +212,7 @@ impl Leading {
 
     pub(super) fn on_client(&mut self, origin: Origin, call: ClientCall, cx: &mut Context<'_>) {
         match call {
-            ClientCall::LeaderTransfer(call) => {
+            ClientCall::LeaderHandover(call) => {
                 self.handovers.on_call(origin, call, self.members.is_exclusive(), &self.replication, cx);
             }
             ClientCall::ReplaceDisk(call) => {
@@ -360,7 +360,7 @@ impl Leading {
         if let Some(space) = self.replication.followers.free_space(cx.common).filter(|_| self.is_serving())
             && self.reported_space.replace(space) != Some(space)
         {
-            cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(space));
+            cx.effects.send_local(RoleKind::Mover, LocalMessage::FreeSpace(space));
         }
 
         if let Some(digest) = ack.digest

@@ -74,7 +74,7 @@ use drachma_protocol::message::client::{Call, ReadCall, Response};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use drachma_protocol::message::level::{PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::members::{ClaimsCall, FinalizeUpgradeCall, MembersCall};
-use drachma_protocol::message::operator::{LeaderTransferCall, OperatorAnswer, OperatorCall, ReplaceDiskCall};
+use drachma_protocol::message::operator::{LeaderHandoverCall, OperatorAnswer, OperatorCall, ReplaceDiskCall};
 use drachma_protocol::model::{Action, Grant, Members, Operation, Transfer};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::{Date, Span};
@@ -317,7 +317,7 @@ fn call(words: &Words<'_>) -> Call {
         "read" => Call::Read(ReadCall { account: account(), deadline, epoch }),
         "move" => {
             let target = words.has(2).then(|| words.node(2));
-            Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target }))
+            Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target }))
         }
         "replace-disk" => Call::Operator(OperatorCall::ReplaceDisk(ReplaceDiskCall { node: words.node(2) })),
         "raise" => Call::Operator(OperatorCall::FinalizeUpgrade(FinalizeUpgradeCall { format_version: words.get(2) })),

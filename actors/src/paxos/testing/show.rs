@@ -95,7 +95,7 @@ pub(super) fn response(response: &Response) -> String {
             let age = done.age.map_or("unknown".to_owned(), |age| format!("{} us", age.0));
             format!("{} at {}, age {age}", found.join(", "), done.slot)
         }
-        Response::Operator(OperatorAnswer::LeaderTransfer(done)) => {
+        Response::Operator(OperatorAnswer::LeaderHandover(done)) => {
             format!("{:?}, {} leads with {}", done.end, done.leader, done.ballot)
         }
         Response::Operator(OperatorAnswer::ReplaceDisk(done)) => {

@@ -67,7 +67,7 @@ fn start(goal: &AccountsGoal, order: StepOrder, cx: &mut StepContext<'_>) -> Dec
             cx.require_open(to)?;
             cx.retry(Progress::Unresponsive(format!("{from} does not reach {to}")))
         }
-        OrderResult::TooManyGuests => {
+        OrderResult::TooManyMovedAccounts => {
             Progress::refused(format!("the cluster would have more than {MOVED_PER_CLUSTER_LIMIT} moved accounts"))
         }
         result => Progress::refused(format!("{from} has refused to move accounts to {to}: {result:?}")),

@@ -3,7 +3,7 @@
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{CloseResult, ClusterCall};
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferResult, NoArguments, OperatorAnswer, OperatorCall,
+    LeaderHandoverCall, LeaderHandoverResult, NoArguments, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact};
 use drachma_protocol::placement::event::{OrderKind, StepOrder, StepStage};
@@ -154,11 +154,11 @@ pub(super) fn abandon(group: GroupId, stage: &StepStage, cx: &mut StepContext<'_
 pub(super) fn hand_over(group: GroupId, node: NodeId, stage: &StepStage, cx: &mut StepContext<'_>) -> Decision {
     cx.require_open(group)?;
     logged_order(group, stage)?;
-    let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
-    let OperatorAnswer::LeaderTransfer(done) = cx.ask_leader(group, call)? else { return Err(no_leader(group)) };
+    let call = OperatorCall::LeaderHandover(LeaderHandoverCall { target: Some(node) });
+    let OperatorAnswer::LeaderHandover(done) = cx.ask_leader(group, call)? else { return Err(no_leader(group)) };
     Ok(match done.end {
-        LeaderTransferResult::Moved | LeaderTransferResult::Already if done.leader == node => Progress::done(),
-        LeaderTransferResult::Busy => Progress::Unresponsive(format!("{group} is transferring its leadership")),
+        LeaderHandoverResult::Moved | LeaderHandoverResult::Already if done.leader == node => Progress::done(),
+        LeaderHandoverResult::Busy => Progress::Unresponsive(format!("{group} is transferring its leadership")),
         _ => Progress::refused(format!("{node} has not taken over; {} leads {group}", done.leader)),
     })
 }

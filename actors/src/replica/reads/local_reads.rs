@@ -142,7 +142,7 @@ impl LocalReads {
     /// Handles the leader's response with the chosen length.
     pub(super) fn on_read_index_reply(&mut self, reply: &ReadIndexReply, common: &Common) {
         let ReadIndexReply { request, chosen } = *reply;
-        if request.nonce != common.config.seed || request.sent_at > common.now {
+        if request.nonce != common.config.process_nonce() || request.sent_at > common.now {
             return; // A response to an earlier process, which had another clock.
         }
         let answers = &mut self.age.answers;
@@ -265,7 +265,7 @@ impl Staleness {
     /// Requests the chosen length from the leader, but not too often.
     fn ask(&mut self, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
-        let nonce = cx.common.config.seed;
+        let nonce = cx.common.config.process_nonce();
         let Some(leader) = cx.common.leader_node() else { return };
         if self.asked.is_some_and(|at| now < at + RETRY_INTERVAL) {
             return;

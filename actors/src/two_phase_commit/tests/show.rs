@@ -90,8 +90,8 @@ fn command(command: &Command) -> String {
             format!("Forget {}{bundles}", keys(&f.ended)).replace("  ", " ")
         }
         Command::Bundle(b) => bundles::show_bundle(b),
-        Command::TxnBundle(b) => {
-            format!("TxnBundle [{}]", b.clone().steps().map(|step| self::command(&step)).collect::<Vec<_>>().join("; "))
+        Command::StepBatch(b) => {
+            format!("StepBatch [{}]", b.clone().steps().map(|step| self::command(&step)).collect::<Vec<_>>().join("; "))
         }
         Command::BundleEnd(e) => bundles::show_end(e),
         other => format!("{other:?}"),
@@ -124,10 +124,10 @@ fn txn_message(message: &TxnMessage) -> String {
         TxnMessage::BundleVote(v) => bundles::show_vote(v),
         TxnMessage::BundleEnd(e) => bundles::show_end(e),
         TxnMessage::BundleEnded(e) => format!("BundleEnded {}", e.id),
-        TxnMessage::TxnBundle(b) => command(&Command::TxnBundle(b.clone())),
-        TxnMessage::TxnBundleReply(r) => {
+        TxnMessage::StepBatch(b) => command(&Command::StepBatch(b.clone())),
+        TxnMessage::StepBatchReply(r) => {
             let [yes, resolved, waiting] = [&r.yes, &r.resolved, &r.waiting].map(|attempts| keys(attempts));
-            format!("TxnBundleReply yes [{yes}] resolved [{resolved}] waiting [{waiting}]{}", date(r.at))
+            format!("StepBatchReply yes [{yes}] resolved [{resolved}] waiting [{waiting}]{}", date(r.at))
         }
         TxnMessage::Move(_)
         | TxnMessage::LogPosition(_)
@@ -135,8 +135,8 @@ fn txn_message(message: &TxnMessage) -> String {
         | TxnMessage::Call(_)
         | TxnMessage::Answer(_)
         | TxnMessage::Ping(_)
-        | TxnMessage::AskGuests(_)
-        | TxnMessage::Guests(_)
+        | TxnMessage::AskMovedAccounts(_)
+        | TxnMessage::MovedAccounts(_)
         | TxnMessage::Relay(_) => message.kind().to_owned(),
         TxnMessage::Redirect(r) => {
             let leader = r.leader.map_or("nobody".to_owned(), |node| node.to_string());

@@ -1,10 +1,10 @@
-//! Tests bundles of transactions with both roles and the ledgers of three groups. A message, or an entry, takes a
+//! Tests step batches with both roles and the ledgers of three groups. A message, or an entry, takes a
 //! millisecond.
 
 use drachma_ledger::Ledger;
-use drachma_protocol::message::bundle::TxnBundle;
 use drachma_protocol::message::client::{Response, TransactionItem, TransactionsDone};
 use drachma_protocol::message::command::{Capacity, EntryContent, LeaderStart};
+use drachma_protocol::message::step_batch::StepBatch;
 use drachma_protocol::model::{Outcome, Transfer, TransferResult};
 
 use super::*;
@@ -146,7 +146,7 @@ fn response_with(items: &[(u32, TransferResult)]) -> Response {
 }
 
 #[test]
-fn the_home_logs_one_bundle_and_each_target_gets_only_its_own_transactions() {
+fn the_home_logs_one_batch_and_each_target_gets_only_its_own_transactions() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(1, 201, 1)], &[(1, 102, 1), (102, 202, 2)]]);
     cluster.run(10);
@@ -154,8 +154,8 @@ fn the_home_logs_one_bundle_and_each_target_gets_only_its_own_transactions() {
     assert_eq!(cluster.log(1), ["Begin 1, Begin 2, Begin 3", "Decide 1, Decide 2, Decide 3"]);
     assert_eq!(cluster.log(2), ["Prepare 1, Prepare 3", "Resolve 1, Resolve 3"]);
     assert_eq!(cluster.log(3), ["Prepare 2, Prepare 3", "Resolve 2, Resolve 3"]);
-    assert_eq!([2, 3].map(|group| cluster.received(group)), [["TxnBundle"; 2]; 2]);
-    assert_eq!(cluster.received(1), ["TxnBundleReply"; 4]);
+    assert_eq!([2, 3].map(|group| cluster.received(group)), [["StepBatch"; 2]; 2]);
+    assert_eq!(cluster.received(1), ["StepBatchReply"; 4]);
     cluster.run(200);
     assert!(cluster.ledgers[&GroupId(1)].view().coordinated().is_empty(), "all commits are acknowledged");
 }
@@ -165,7 +165,7 @@ fn a_refusal_beside_yes_votes_rejects_only_its_own_transaction() {
     let mut cluster = Cluster::new();
     cluster.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)], &[(3, 103, 1), (104, 4, 11)], &[(5, 105, 1)], &[(6, 106, 1)]]);
     cluster.run(10);
-    assert_eq!(cluster.received(1)[..3], ["TxnBundleReply", "Vote", "TxnBundleReply"]);
+    assert_eq!(cluster.received(1)[..3], ["StepBatchReply", "Vote", "StepBatchReply"]);
     assert_eq!(cluster.responses, [response_with(&[(2, INSUFFICIENT_FUNDS)])]);
     assert_eq!(cluster.in_doubt(), [0; 3]);
 }
@@ -196,7 +196,7 @@ fn a_transaction_that_waits_at_home_or_at_a_target_delays_no_other() {
 }
 
 #[test]
-fn a_lost_group_holds_up_only_its_own_transactions_of_a_bundle() {
+fn a_lost_group_holds_up_only_its_own_transactions_of_a_batch() {
     let mut cluster = Cluster::new();
     cluster.unreachable = Some(GroupId(3));
     cluster.pay(1, &[&[(1, 101, 1)]]);
@@ -247,25 +247,25 @@ fn collected_steps_leave_before_a_probe_and_its_reply() {
     cluster.run(2);
     cluster.queue_input(leader(2, RoleKind::Participant), "probe n1");
     cluster.run(2);
-    assert_eq!(cluster.received(1), ["TxnBundleReply", "ProbeReply"]);
+    assert_eq!(cluster.received(1), ["StepBatchReply", "ProbeReply"]);
     // The decisions are applied, and g2 has been silent since.
     cluster.now = cluster.now + Span::from_millis(1100);
     cluster.run(1);
-    assert_eq!(cluster.received(2), ["TxnBundle", "TxnBundle", "Probe"]);
+    assert_eq!(cluster.received(2), ["StepBatch", "StepBatch", "Probe"]);
 }
 
 #[test]
-fn a_participant_logs_no_bundle_for_another_group_or_in_the_name_of_one() {
+fn a_participant_logs_no_batch_for_another_group_or_in_the_name_of_one() {
     let mut sender = Cluster::new();
     sender.pay(1, &[&[(1, 101, 1)], &[(2, 102, 1)]]);
     sender.run(1);
-    let Some((_, TxnMessage::TxnBundle(valid))) = sender.sent.pop() else { panic!("a bundle is sent") };
+    let Some((_, TxnMessage::StepBatch(valid))) = sender.sent.pop() else { panic!("a batch is sent") };
     // The sender, the home and the target. With the target as its home, the steps would be a coordinator's.
     for case @ (from, home, target) in [(1, 1, 2), (1, 1, 3), (1, 1, 1), (1, 2, 2), (2, 2, 2), (3, 1, 2), (3, 3, 2)] {
         let mut cluster = Cluster::new();
-        let bundle = TxnBundle { home: GroupId(home), target: GroupId(target), ..valid.clone() };
+        let batch = StepBatch { home: GroupId(home), target: GroupId(target), ..valid.clone() };
         let to = leader(2, RoleKind::Participant);
-        let message = Message::Txn(TxnMessage::TxnBundle(bundle));
+        let message = Message::Txn(TxnMessage::StepBatch(batch));
         cluster.execute(leader(from, RoleKind::Coordinator), Effect::Send { to, message });
         cluster.run(1);
         assert_eq!(cluster.logged.len(), usize::from(case == (1, 1, 2)), "{case:?}");

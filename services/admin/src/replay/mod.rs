@@ -70,7 +70,7 @@ struct EntryRecords<'a> {
     slot: Slot,
     date: Date,
     commands: &'a [Command],
-    /// Their `Begin` and `Resolve` steps, bundled or not.
+    /// Their `Begin` and `Resolve` steps, batched or not.
     steps: BTreeMap<(TxnId, Attempt), Vec<Command>>,
     /// Items of batches that were waiting and have ended in this entry.
     late: BTreeSet<(CommandRef, u32)>,

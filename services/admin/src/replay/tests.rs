@@ -4,8 +4,8 @@ use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
 use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, ShardGeneration, TransferId};
-use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::{Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
+use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put, UserRole};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::{Date, LogTime, Span};
@@ -430,7 +430,7 @@ fn the_steps_of_a_bundle_are_reported_one_by_one_with_their_users() {
                 commits.push(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
             }
         }
-        let [prepares, commits] = [prepares, commits].map(|steps| bundle_commands(steps, GroupId(group)));
+        let [prepares, commits] = [prepares, commits].map(|steps| batch_steps(steps, GroupId(group)));
         assert_eq!((prepares.len(), commits.len()), (1, 1));
         let mut replay = log(group);
         assert_eq!(record_lines(&mut replay, prepares.clone()), ["<1, Start> by ann", "<2, Start> by ben"]);

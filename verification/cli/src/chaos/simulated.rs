@@ -83,7 +83,7 @@ fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
             &["bit flipped", "file truncated", "write misdirected", "directory formatted anew"],
         ),
         FaultEvidence::DiskFailed => any(CoverageKind::Damage, &["disk about to fail"]),
-        FaultEvidence::LeaderMoved => any(CoverageKind::LeaderTransfer, &["Moved"]),
+        FaultEvidence::LeaderMoved => any(CoverageKind::LeaderHandover, &["Moved"]),
         FaultEvidence::ShardMoving => any(CoverageKind::Order, &["Accepted"]),
         FaultEvidence::MembersChanged => any(CoverageKind::Growth, &["voters exchanged", "voters exchanged in part"]),
         FaultEvidence::GroupAdded => any(CoverageKind::Growth, &["group created"]),

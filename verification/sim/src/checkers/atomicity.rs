@@ -122,7 +122,7 @@ impl Atomicity {
                     return Err(format!("{group} ends bundle {} in another way than before", end.id));
                 }
             }
-            Command::TxnBundle(_) => unreachable!("it is logged step by step"),
+            Command::StepBatch(_) => unreachable!("it is logged step by step"),
             Command::Client(_)
             | Command::Read(_)
             | Command::Cancel(_)

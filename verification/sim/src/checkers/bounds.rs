@@ -62,7 +62,7 @@ pub struct Bounds {
     greedy: Option<u32>,
     heartbeat: u64,
     // The mean interval between handovers of leadership.
-    leader_transfer_interval: Option<u64>,
+    leader_handover_interval: Option<u64>,
     groups: u64,
     replicas: u64,
     // The number of replicas that began empty, each of which may copy a whole log.
@@ -132,7 +132,7 @@ impl Bounds {
     fn check_limits(&self) -> Verdict {
         let n = self.replicas.max(1);
         let usage = &self.usage;
-        let base = BASE_OPERATIONS + self.leader_transfer_interval.map_or(0, |gap| self.now / gap.max(1));
+        let base = BASE_OPERATIONS + self.leader_handover_interval.map_or(0, |gap| self.now / gap.max(1));
         let work = usage.work + base;
         let volume = usage.volume + base;
         let members = self.groups * n;
@@ -173,7 +173,7 @@ impl Checker for Bounds {
             && !swarm.clients.members_change;
         self.greedy = swarm.is_greedy().then_some(swarm.client_count);
         self.heartbeat = shape.heartbeat.0;
-        self.leader_transfer_interval = swarm.leader_transfers;
+        self.leader_handover_interval = swarm.leader_handovers;
         self.replicas = shape.cluster().groups.iter().map(|fact| fact.voters.len() as u64).max().unwrap_or(0);
         if swarm.clients.members_change {
             self.replicas = shape.nodes().len() as u64;
@@ -213,7 +213,7 @@ impl Checker for Bounds {
             Call::Operator(
                 OperatorCall::Move(_)
                 | OperatorCall::MoveAccounts(_)
-                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::LeaderHandover(_)
                 | OperatorCall::ChangeMembers(_)
                 | OperatorCall::Close(_),
             ) => {
@@ -277,8 +277,8 @@ impl Checker for Bounds {
                 TxnMessage::LogPosition(_)
                 | TxnMessage::Reminder(_)
                 | TxnMessage::Ping(_)
-                | TxnMessage::AskGuests(_)
-                | TxnMessage::Guests(_)
+                | TxnMessage::AskMovedAccounts(_)
+                | TxnMessage::MovedAccounts(_)
                 | TxnMessage::Call(_)
                 | TxnMessage::Answer(_),
             ) => self.usage.periodic_messages += 1,

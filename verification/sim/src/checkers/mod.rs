@@ -246,7 +246,7 @@ impl ChosenEntry<'_> {
         }
     }
 
-    /// Its commands, with the steps of each bundle of transactions in its place.
+    /// Its commands, with the steps of each step batch in its place.
     fn steps(&self) -> impl Iterator<Item = Command> {
         let commands = if let EntryContent::Commands(commands) = &self.entry.content { &commands[..] } else { &[] };
         commands.iter().flat_map(Command::steps)

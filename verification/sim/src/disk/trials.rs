@@ -365,7 +365,7 @@ fn a_replica_keeps_only_the_entries_before_its_hole() {
         succession: Vec::new(),
         acknowledged: Vec::new(),
         chosen_on_all_disks: Slot(0),
-        excuses_exhausted: false,
+        may_skip_full_disks: false,
     };
     let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };
     let mut effects = Effects::new(Address { node: NodeId(2), role: RoleKind::Replica, ..from });

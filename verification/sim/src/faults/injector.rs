@@ -96,7 +96,7 @@ pub enum FaultAction {
     Restart(NodeId),
     Resume(NodeId),
     /// An operator hands over the leadership of this group.
-    LeaderTransfer(GroupId),
+    LeaderHandover(GroupId),
     /// An operator moves a shard from the first group to the second. The number selects the shard, modulo the first
     /// group's shard count.
     MoveShard(GroupId, GroupId, usize),

@@ -350,7 +350,7 @@ pub struct Swarm {
     /// megabytes into every log.
     pub greedy: bool,
     /// Mean time between handovers of leadership requested by an operator, in microseconds, if there are any.
-    pub leader_transfers: Option<u64>,
+    pub leader_handovers: Option<u64>,
     /// Mean time between two customers of the [shop](crate::shop), in microseconds, if there is one. Only a
     /// [`Plan`](crate::plan::Plan) draws it.
     pub payments: Option<u64>,
@@ -401,7 +401,7 @@ const SAFETY: u64 = 60_000_000;
 
 impl Swarm {
     pub fn draw(rng: &mut Rng) -> Swarm {
-        let leader_transfers = draw_leader_transfers(rng);
+        let leader_handovers = draw_leader_handovers(rng);
         let repairs = draw_repairs(rng);
         let wrong_majority = draw_wrong_majority(rng);
         let rights = draw_rights(rng);
@@ -452,7 +452,7 @@ impl Swarm {
             broken_links,
             greedy: false,
             wrong_majority,
-            leader_transfers,
+            leader_handovers,
             payments: None,
             controls: None,
             audits: None,
@@ -541,7 +541,7 @@ impl Swarm {
         self.clients.members_change = false;
         self.drift = Drift::None;
         self.malformed_client = false;
-        self.leader_transfers = None;
+        self.leader_handovers = None;
         self.repairs = None;
         self.duplicate_proposals = 0;
         self.delayed_begins = 0;
@@ -622,7 +622,7 @@ const UPGRADE_TIME: u64 = 10_000_000;
 
 /// Draws from a separate stream without advancing `rng`, so that a seed's other choices do not depend on this one. The
 /// constant is an arbitrary salt.
-fn draw_leader_transfers(rng: &Rng) -> Option<u64> {
+fn draw_leader_handovers(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_6f76_6573);
     pick(&mut own, &[None, None, Some(5_000_000), Some(1_000_000), Some(200_000)])
 }

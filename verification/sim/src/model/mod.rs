@@ -12,7 +12,7 @@
 //! | `paxos/losses` | elections after logs have lost their ends |
 //! | `commit/` | two groups that commit transfers together, over idealised logs |
 //! | `commit/moves` | the same groups, while a shard moves between them |
-//! | `commit/bundles` | three groups with bundles of transactions; one group may be lost |
+//! | `commit/bundles` | three groups with step batches; one group may be lost |
 //! | `shared` | states made of digests, and cached steps |
 //! | `network` | messages in flight, in no order |
 //! | `explore` | the search and its report |
@@ -38,7 +38,7 @@ pub enum ModelName {
     Paxos,
     /// Two-phase commit between groups.
     Commit,
-    /// Bundles of transactions among three groups.
+    /// Step batches among three groups.
     Bundles,
     /// The move of a shard between groups.
     Move,

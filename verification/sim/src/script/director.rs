@@ -239,7 +239,7 @@ impl Director {
             Verb::Wipe => each(&|node| FaultAction::Damage(node, DiskDamage::Wipe { formatted: true }, length)),
             Verb::Move => {
                 let groups = self.groups.iter().filter(|(_, nodes)| targets.iter().any(|node| nodes.contains(node)));
-                groups.map(|(group, _)| FaultAction::LeaderTransfer(*group)).collect()
+                groups.map(|(group, _)| FaultAction::LeaderHandover(*group)).collect()
             }
             Verb::MoveShard => self.move_shard(targets).into_iter().collect(),
             Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup => {

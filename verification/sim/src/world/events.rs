@@ -167,7 +167,7 @@ pub(crate) enum Event {
     /// A client sends malformed requests.
     HostileTurn,
     /// An operator hands over a leadership.
-    LeaderTransfer,
+    LeaderHandover,
     /// An operator decides which shards to move.
     ShardTurn,
     /// That operator sends an order.

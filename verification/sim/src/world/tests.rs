@@ -118,7 +118,7 @@ fn calm() -> Swarm {
     swarm.drift = Drift::None;
     swarm.quorum_only = false;
     swarm.malformed_client = false;
-    swarm.leader_transfers = None;
+    swarm.leader_handovers = None;
     swarm.audits = None;
     swarm.stream = None;
     swarm.disasters = 0;

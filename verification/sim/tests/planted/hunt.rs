@@ -45,7 +45,7 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
         (Bug::DerivedIdTaken, &["two operations with one derived id"][..]),
         (Bug::DateUnbounded, &["beyond the calendar"]),
         // With this bug, rows that share an id are neither sorted nor paired, so either message may come first.
-        (Bug::TwinRowsUnpaired, &["Unpaired", "out of order"]),
+        (Bug::SidesPairedById, &["Unpaired", "out of order"]),
     ] {
         let found = find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG));
         let is_found =
@@ -120,7 +120,7 @@ fn the_bugs_of_a_recovery_are_found() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_bundles_of_transactions_are_found() {
-    for bug in [Bug::BundledVotesAllYes, Bug::BundledVotesAtFirst, Bug::BundledCommitsEarly, Bug::TxnBundleHasOneUser] {
+    for bug in [Bug::BatchedVotesAllYes, Bug::BatchedVotesAtFirst, Bug::BatchedCommitsEarly, Bug::StepBatchHasOneUser] {
         assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }

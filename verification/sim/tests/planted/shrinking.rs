@@ -60,8 +60,8 @@ impl Role for Tampered {
         while let Some(effect) = real.pop() {
             match (&effect, self.mutant) {
                 (Effect::Send { message: Message::Txn(TxnMessage::Resolve(_)), .. }, Mutant::DecisionKept) => {}
-                (Effect::Send { to, message: Message::Txn(TxnMessage::TxnBundle(bundle)) }, Mutant::DecisionKept) => {
-                    for step in bundle.clone().steps() {
+                (Effect::Send { to, message: Message::Txn(TxnMessage::StepBatch(batch)) }, Mutant::DecisionKept) => {
+                    for step in batch.clone().steps() {
                         let Command::Prepare(prepare) = step else { continue };
                         effects.push(Effect::Send { to: *to, message: Message::Txn(TxnMessage::Prepare(prepare)) });
                     }

@@ -76,8 +76,8 @@ fn the_steps_of_transactions_travel_in_bundles() {
     let mut with_bundles = 0;
     for seed in 0..24 {
         let coverage = REAL.run_plan(&Plan::of(seed), TraceRetention::NOTHING, u64::MAX).coverage;
-        missing.retain(|name| coverage.count(CoverageKind::Bundled, name) == 0);
-        with_bundles += u64::from(coverage.count(CoverageKind::Bundled, "Prepare") > 0);
+        missing.retain(|name| coverage.count(CoverageKind::Batched, name) == 0);
+        with_bundles += u64::from(coverage.count(CoverageKind::Batched, "Prepare") > 0);
         if missing.is_empty() && seed >= 4 && 2 * with_bundles > seed + 1 {
             return;
         }

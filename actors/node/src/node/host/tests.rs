@@ -197,7 +197,7 @@ fn a_reaction_on_another_thread_overtakes_no_message_of_the_same_handler_run() {
     let factory = ClosureFactory(move |_| {
         // The replica writes to the coordinator first, which writes to the leader at once. The leader begins the next
         // round when it has heard from both.
-        let note = || LocalMessage::Room(0);
+        let note = || LocalMessage::FreeSpace(0);
         let replica = closure_role(move |_, input, effects, _| {
             if matches!(input, Input::Groups(_) | Input::Message { .. }) {
                 effects.send_local(RoleKind::Coordinator, note());

@@ -195,7 +195,7 @@ impl Replication {
         let succession = self.followers.succession();
         let chosen_on_all_disks =
             planted!(Bug::WitnessForgets => chosen, else self.followers.chosen_on_all_disks(&cx.common.membership));
-        let excuses_exhausted = self.followers.excuses_exhausted(cx.common);
+        let may_skip_full_disks = self.followers.may_skip_full_disks(cx.common);
         let heartbeat = Heartbeat {
             ballot: self.ballot,
             round,
@@ -204,7 +204,7 @@ impl Replication {
             succession,
             acknowledged,
             chosen_on_all_disks,
-            excuses_exhausted,
+            may_skip_full_disks,
         };
         for node in nodes {
             cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));

@@ -19,7 +19,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::Failpoint;
 use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferResult, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
+    LeaderHandoverCall, LeaderHandoverResult, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::rng::Rng;
 use drachma_sim::faults::{DiskDamage, FaultAction, TrapPoint};
@@ -220,7 +220,7 @@ impl Nodes {
             }
             FaultAction::Damage(node, damage, length) => self.damage(node, damage, length)?,
             FaultAction::Rot(node) => self.flip(node),
-            FaultAction::LeaderTransfer(group) => self.leader_transfer(group),
+            FaultAction::LeaderHandover(group) => self.leader_handover(group),
             FaultAction::MoveShard(source, target, number) => self.move_shard(source, target, number),
             FaultAction::ChangeMembers(group, call) => self.topology.change_members(group, call),
             FaultAction::AddGroup(fact) => self.topology.add_group(fact),
@@ -325,14 +325,14 @@ impl Nodes {
         Ok(())
     }
 
-    fn leader_transfer(&mut self, group: GroupId) {
+    fn leader_handover(&mut self, group: GroupId) {
         let Some(leader) = self.leaders.known().get(&group).copied() else { return };
         let client = self.client.clone();
         self.orders.spawn(async move {
-            let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: None });
+            let call = OperatorCall::LeaderHandover(LeaderHandoverCall { target: None });
             let answer = client.operator(leader, group, call, MOVE_TIMEOUT).await;
-            let Ok(OperatorAnswer::LeaderTransfer(done)) = answer else { return None };
-            (done.end == LeaderTransferResult::Moved).then_some(FaultEvidence::LeaderMoved)
+            let Ok(OperatorAnswer::LeaderHandover(done)) = answer else { return None };
+            (done.end == LeaderHandoverResult::Moved).then_some(FaultEvidence::LeaderMoved)
         });
     }
 

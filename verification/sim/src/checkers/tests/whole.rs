@@ -42,7 +42,7 @@ fn messages_out_of_proportion_to_the_work_are_found() {
     let findings_with_handovers =
         |requests: usize, messages: usize, is_calm: bool, mean_transfer_interval: Option<u64>| {
             let mut builder = RunBuilder::new();
-            builder.swarm.leader_transfers = mean_transfer_interval;
+            builder.swarm.leader_handovers = mean_transfer_interval;
             builder.swarm.network.loss = u64::from(!is_calm);
             builder.happens(move |checker| {
                 let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };

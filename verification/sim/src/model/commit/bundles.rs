@@ -7,8 +7,8 @@ use stateright::Property;
 
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::bundle::TxnBundleReply;
 use drachma_protocol::message::command::{Command, Verdict};
+use drachma_protocol::message::step_batch::StepBatchReply;
 use drachma_protocol::model::{Operation, Outcome, PlaceHold, Reason, Transaction, Transfer, TxnName};
 
 use super::node::{Answer, GROUPS, transfer};
@@ -86,8 +86,8 @@ impl State {
         self.groups[group].applied.sides[number].is_held
     }
 
-    fn has_reply(&self, is: fn(&TxnBundleReply) -> bool) -> bool {
-        self.network.iter().any(|packet| matches!(&packet.message, TxnMessage::TxnBundleReply(reply) if is(reply)))
+    fn has_reply(&self, is: fn(&StepBatchReply) -> bool) -> bool {
+        self.network.iter().any(|packet| matches!(&packet.message, TxnMessage::StepBatchReply(reply) if is(reply)))
     }
 }
 
@@ -128,7 +128,7 @@ fn cancel_has_won(state: &State) -> bool {
     };
     let mut proposed = state.groups[0].pending.iter().flat_map(|commands| commands.iter());
     state.outcome(0, PAYMENT) == Some(Outcome::Rejected(Reason::Cancelled))
-        && proposed.any(|command| matches!(command, Command::TxnBundle(_)) && command.steps().any(commits_payment))
+        && proposed.any(|command| matches!(command, Command::StepBatch(_)) && command.steps().any(commits_payment))
 }
 
 /// What should happen, and the bounds that it needs.
@@ -138,7 +138,7 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
     let lost = |one: Sometimes<CommitModel>| two(one).needs("--lost 1", bounds.lost);
     let may_be_late = bounds.locked_account || bounds.duplicates > 0 || bounds.elections > 0;
     vec![
-        three(Sometimes::new("every group logs a bundle", |_, state: &State| state.usage.bundled == [true; 3])),
+        three(Sometimes::new("every group logs a bundle", |_, state: &State| state.usage.batched == [true; 3])),
         two(Sometimes::new("several votes travel together", |_, state: &State| {
             state.has_reply(|reply| reply.yes.len() > 1)
         })),

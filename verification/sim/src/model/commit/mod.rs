@@ -97,8 +97,8 @@ struct Usage {
     cancel_deferred: bool,
     /// The third group is lost.
     lost: bool,
-    /// The groups that have applied a bundle of transactions.
-    bundled: [bool; 3],
+    /// The groups that have applied a step batch.
+    batched: [bool; 3],
     /// An outcome has followed the response that had left it out.
     answered_late: bool,
 }
@@ -278,7 +278,7 @@ impl CommitModel {
             }
         });
         if let EntryContent::Commands(commands) = &content {
-            state.usage.bundled[index] |= commands.iter().any(|command| matches!(command, Command::TxnBundle(_)));
+            state.usage.batched[index] |= commands.iter().any(|command| matches!(command, Command::StepBatch(_)));
         }
         let group = &mut state.groups[index];
         group.applied = ledger;
@@ -783,7 +783,7 @@ fn votes_are_applied(_: &CommitModel, state: &State) -> bool {
     };
     state.network.iter().all(|packet| match &packet.message {
         TxnMessage::Vote(vote) if vote.vote == VoteKind::Yes => is_applied(vote),
-        TxnMessage::TxnBundleReply(reply) => reply.votes().all(|vote| is_applied(&vote)),
+        TxnMessage::StepBatchReply(reply) => reply.votes().all(|vote| is_applied(&vote)),
         _ => true,
     })
 }

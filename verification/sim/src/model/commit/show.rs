@@ -2,8 +2,8 @@
 
 use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::bundle::TxnBundle;
 use drachma_protocol::message::command::Command;
+use drachma_protocol::message::step_batch::StepBatch;
 
 use super::node::{Answer, GROUPS, node_id};
 use super::{Action, CommitModel, Group, Packet, State};
@@ -104,9 +104,9 @@ fn labels<'a>(attempts: impl IntoIterator<Item = &'a (TxnId, Attempt)>) -> Strin
     attempts.into_iter().map(|(txn, attempt)| label(*txn, *attempt)).collect::<Vec<_>>().join(", ")
 }
 
-fn show_bundle(bundle: &TxnBundle) -> String {
-    let steps: Vec<String> = bundle.clone().steps().map(|step| show_command(&step)).collect();
-    format!("TxnBundle ({})", steps.join(", "))
+fn show_bundle(batch: &StepBatch) -> String {
+    let steps: Vec<String> = batch.clone().steps().map(|step| show_command(&step)).collect();
+    format!("StepBatch ({})", steps.join(", "))
 }
 
 fn show_command(command: &Command) -> String {
@@ -118,7 +118,7 @@ fn show_command(command: &Command) -> String {
         Command::Forget(_) => "Forget".to_owned(),
         Command::Bundle(b) => format!("Bundle {}", b.id),
         Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
-        Command::TxnBundle(bundle) => show_bundle(bundle),
+        Command::StepBatch(batch) => show_bundle(batch),
         Command::Move(m) => m.kind().to_owned(),
         Command::Client(_)
         | Command::Read(_)
@@ -138,20 +138,20 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::Resolved(m) => format!("Resolved {}", label(m.txn, m.attempt)),
         TxnMessage::Inquire(m) => format!("Inquire {}", label(m.txn, m.attempt)),
         TxnMessage::Probe(m) => format!("Probe {}", labels(m.undecided.iter().chain(&m.decided))),
-        TxnMessage::TxnBundle(bundle) => show_bundle(bundle),
-        TxnMessage::TxnBundleReply(m) => {
+        TxnMessage::StepBatch(batch) => show_bundle(batch),
+        TxnMessage::StepBatchReply(m) => {
             let parts = [("yes", &m.yes), ("resolved", &m.resolved), ("waiting", &m.waiting)];
             let parts = parts.iter().filter(|(_, all)| !all.is_empty());
             let parts: Vec<String> = parts.map(|(word, all)| format!("{word}: {}", labels(*all))).collect();
-            format!("TxnBundleReply ({})", parts.join("; "))
+            format!("StepBatchReply ({})", parts.join("; "))
         }
         TxnMessage::Bundle(m) => format!("Bundle {}", m.id),
         TxnMessage::BundleVote(m) => format!("BundleVote {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnd(m) => format!("BundleEnd {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnded(m) => format!("BundleEnded {}", m.id),
         TxnMessage::Move(m) => m.kind().to_owned(),
-        TxnMessage::AskGuests(_)
-        | TxnMessage::Guests(_)
+        TxnMessage::AskMovedAccounts(_)
+        | TxnMessage::MovedAccounts(_)
         | TxnMessage::LogPosition(_)
         | TxnMessage::Reminder(_)
         | TxnMessage::Ping(_)

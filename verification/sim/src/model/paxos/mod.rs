@@ -172,7 +172,7 @@ fn step(node: &Node, action: &Action, mode: StepMode) -> (Node, Vec<NodeEffect>)
         Action::Deliver(packet) | Action::Duplicate(packet) => node.deliver(mode, packet),
         Action::Sync(_) => node.sync(mode),
         Action::Campaign(_) => node.campaign(mode),
-        Action::Move(_, target) => node.leader_transfer(mode, node_at(*target)),
+        Action::Move(_, target) => node.leader_handover(mode, node_at(*target)),
         Action::Submit(_, command) => node.submit(mode, *command),
         Action::Timer(_) => node.timer(mode),
         Action::Heartbeats(_) => node.send_heartbeats(mode),

@@ -13,7 +13,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::members::MembersCall;
-use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
+use drachma_protocol::message::operator::{LeaderHandoverCall, OperatorCall};
 use drachma_protocol::message::paxos::PreVoteReply;
 use drachma_protocol::model::{Grant, Transfer};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -194,9 +194,9 @@ impl Node {
     }
 
     /// An operator asks it to hand over its leadership.
-    pub(super) fn leader_transfer(&mut self, mode: StepMode, target: NodeId) -> Vec<NodeEffect> {
+    pub(super) fn leader_handover(&mut self, mode: StepMode, target: NodeId) -> Vec<NodeEffect> {
         let origin = Origin { connection: 2, correlation: 0 };
-        let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));
+        let call = Call::Operator(OperatorCall::LeaderHandover(LeaderHandoverCall { target: Some(target) }));
         let input = Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED };
         self.run(mode, false, VecDeque::from([(RoleKind::Leader, input)]))
     }

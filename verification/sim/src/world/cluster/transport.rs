@@ -153,7 +153,7 @@ impl Transport {
         let other = topology.groups_on(to.node).into_iter().find(|group| *group != to.group);
         let (from, to) = match (message, other) {
             // Messages to a participant name their transaction, so a group that does not take part can tell.
-            (Message::Txn(TxnMessage::Prepare(_) | TxnMessage::Resolve(_) | TxnMessage::TxnBundle(_)), Some(group))
+            (Message::Txn(TxnMessage::Prepare(_) | TxnMessage::Resolve(_) | TxnMessage::StepBatch(_)), Some(group))
                 if ctx.rng.chance(50) =>
             {
                 (from, Address { group, ..to })

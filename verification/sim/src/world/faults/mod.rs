@@ -134,7 +134,7 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
             let Some(node) = cluster.nodes.index_of(node) else { return };
             runtime.resume(ctx, cluster, node);
         }
-        FaultAction::LeaderTransfer(group) => leadership::hand_over(ctx, cluster, group),
+        FaultAction::LeaderHandover(group) => leadership::hand_over(ctx, cluster, group),
         FaultAction::MoveShard(source, target, number) => {
             runtime.shard_operator.move_shard(ctx, cluster, source, target, number)
         }

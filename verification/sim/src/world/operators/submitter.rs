@@ -168,7 +168,7 @@ impl Submitter {
                     groups.into_iter().filter_map(|group| draw_members_goal(cluster, member_operator, group)).collect(),
                 )
             }
-            50..60 if ctx.swarm.leader_transfers.is_some() => {
+            50..60 if ctx.swarm.leader_handovers.is_some() => {
                 (ClusterEventKind::Balance, vec![Goal::Leader((group, pick(rng, &cluster.memberships.voters(group))))])
             }
             60..80 if moves && ctx.swarm.account_moves > 0 => (
@@ -230,7 +230,7 @@ impl Submitter {
 
 pub(crate) fn is_active(swarm: &Swarm) -> bool {
     swarm.shape.has_placement
-        && [swarm.shard_moves, swarm.members, swarm.leader_transfers, swarm.policies].iter().any(Option::is_some)
+        && [swarm.shard_moves, swarm.members, swarm.leader_handovers, swarm.policies].iter().any(Option::is_some)
 }
 
 /// Whether a goal waits for an upgrade that cannot be finalized.

@@ -11,9 +11,9 @@ use drachma_actors::role::{Input, LocalMessage, Message};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::MoveMessage;
+use drachma_protocol::message::step_batch::batch_steps;
 
 use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, permille};
@@ -63,7 +63,7 @@ impl DelayedProposals {
                     return Message::Local(LocalMessage::Propose(commands));
                 }
                 let (begins, others): (Vec<_>, Vec<_>) = steps.into_iter().partition(is_begin);
-                let [begins, others] = [begins, others].map(|steps| bundle_commands(steps, from.group));
+                let [begins, others] = [begins, others].map(|steps| batch_steps(steps, from.group));
                 self.last_number += 1;
                 let number = self.last_number;
                 self.held.push(DelayedProposal { number, node, boot, from, to, begins, deposed: false });
@@ -107,7 +107,7 @@ pub(crate) fn message_delay(ctx: &mut Context<'_>, input: &Input) -> u64 {
     }
     let (percent, units) = match message {
         // Coordinators name the former shard of an account.
-        TxnMessage::Guests(_) => (100, 1),
+        TxnMessage::MovedAccounts(_) => (100, 1),
         // The move has ended by then.
         TxnMessage::Move(MoveMessage::Offer(offer)) if offer.stream.id.is_account_move() => (10, 8),
         // A cancelled copy gets rows after the next one has begun. Accounts stay frozen while holds are due.

@@ -9,10 +9,10 @@ use drachma_protocol::ids::Slot;
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::bundle::bundle_commands;
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, MoveMessage, MoveOutput};
+use drachma_protocol::message::step_batch::batch_steps;
 
 use super::{Runtime, access, balancing, gateway, maps, role_name};
 use crate::checkers::{LogWrite, SentReply, ViolationClass};
@@ -60,7 +60,7 @@ impl Runtime {
         let from = cluster.nodes[node].role_slots[role_slot].address;
         let boot = cluster.nodes[node].boot;
         if let Effect::Send { message, .. } = &effect {
-            count_bundled(ctx, message);
+            count_batched(ctx, message);
         }
         match effect {
             Effect::Send { to, message } if to.node == from.node => {
@@ -367,23 +367,23 @@ fn move_step(message: &Message) -> Option<MoveStep> {
     }
 }
 
-/// Counts the bundled steps of transactions in a message, for the coverage.
-fn count_bundled(ctx: &mut Context<'_>, message: &Message) {
+/// Counts the batched steps of transactions in a message, for the coverage.
+fn count_batched(ctx: &mut Context<'_>, message: &Message) {
     match message {
         Message::Local(LocalMessage::Propose(commands)) => {
-            for bundle in commands.iter().filter(|command| matches!(command, Command::TxnBundle(_))) {
-                for step in bundle.steps() {
-                    ctx.count(CoverageKind::Bundled, step.kind());
+            for batch in commands.iter().filter(|command| matches!(command, Command::StepBatch(_))) {
+                for step in batch.steps() {
+                    ctx.count(CoverageKind::Batched, step.kind());
                 }
-                if bundle.grants().windows(2).any(|pair| pair[0].user() != pair[1].user()) {
-                    ctx.count(CoverageKind::Bundled, "several users");
+                if batch.grants().windows(2).any(|pair| pair[0].user() != pair[1].user()) {
+                    ctx.count(CoverageKind::Batched, "several users");
                 }
             }
         }
-        Message::Txn(TxnMessage::TxnBundleReply(reply)) => {
+        Message::Txn(TxnMessage::StepBatchReply(reply)) => {
             for (attempts, name) in [(&reply.yes, "Vote"), (&reply.resolved, "Resolved"), (&reply.waiting, "waiting")] {
                 for _ in attempts {
-                    ctx.count(CoverageKind::Bundled, name);
+                    ctx.count(CoverageKind::Batched, name);
                 }
             }
         }
@@ -425,7 +425,7 @@ fn duplicate_proposals(
     }
     let may_repeat =
         |command: &Command| matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_));
-    let commands = bundle_commands(commands.iter().flat_map(Command::steps).filter(may_repeat), from.group);
+    let commands = batch_steps(commands.iter().flat_map(Command::steps).filter(may_repeat), from.group);
     if commands.is_empty() {
         return;
     }

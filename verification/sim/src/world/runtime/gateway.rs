@@ -266,8 +266,8 @@ pub(crate) fn reply(ctx: &mut Context<'_>, cluster: &mut Cluster, from: Address,
     if let Response::Operator(OperatorAnswer::ReplaceDisk(done)) = response {
         ctx.count(CoverageKind::Admission, coverage::admission(done.end));
     }
-    if let Response::Operator(OperatorAnswer::LeaderTransfer(done)) = response {
-        ctx.count(CoverageKind::LeaderTransfer, coverage::leader_transfer(done.end));
+    if let Response::Operator(OperatorAnswer::LeaderHandover(done)) = response {
+        ctx.count(CoverageKind::LeaderHandover, coverage::leader_handover(done.end));
     }
     if let Response::Operator(OperatorAnswer::Move(done) | OperatorAnswer::MoveAccounts(done)) = response {
         ctx.count(CoverageKind::Order, coverage::order(done.result));

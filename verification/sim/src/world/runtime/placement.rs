@@ -184,7 +184,7 @@ fn key_of_call(group: GroupId, call: &OperatorCall) -> Option<OrderKey> {
             _ => return None,
         },
         OperatorCall::Close(_) => ("close", group.0, 0),
-        OperatorCall::LeaderTransfer(_) => ("lead", group.0, 0),
+        OperatorCall::LeaderHandover(_) => ("lead", group.0, 0),
         _ => return None,
     })
 }

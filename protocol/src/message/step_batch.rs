@@ -1,8 +1,8 @@
-//! Bundles of transactions: many steps of two-phase commit in one command or message.
+//! Step batches: many steps of two-phase commit in one command or message.
 //!
-//! A bundle has the steps that need no values: small prepares, yes votes, commits and acknowledgements. Each step means
-//! exactly what it would mean alone, so every transaction keeps its own record, vote and decision. See "Bundles of
-//! transactions" in `actors/src/two_phase_commit/mod.rs`.
+//! A batch has the steps that need no values: small prepares, yes votes, commits and acknowledgements. Each step means
+//! exactly what it would mean alone, so every transaction keeps its own record, vote and decision. See "Step
+//! batches" in `actors/src/two_phase_commit/mod.rs`.
 
 use bytes::Bytes;
 
@@ -14,10 +14,10 @@ use crate::planted::planted;
 use crate::time::Moment;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_struct};
 
-/// Maximum number of steps in a [`TxnBundle`] or a [`TxnBundleReply`].
+/// Maximum number of steps in a [`StepBatch`] or a [`StepBatchReply`].
 pub const STEPS_LIMIT: usize = 256;
-/// Maximum encoded size of a bundled transaction in bytes. Larger ones wait for their user's share of the log.
-const BUNDLED_BYTES: usize = 2048;
+/// Maximum encoded size of a batched transaction in bytes. Larger ones wait for their user's share of the log.
+const BATCHED_BYTES: usize = 2048;
 /// Most steps fit this many bytes.
 const TYPICAL_STEP_BYTES: usize = 512;
 
@@ -26,10 +26,10 @@ const COMMIT: u8 = 2;
 
 /// Prepares and commits of transactions with one home, for one group.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct TxnBundle {
+pub struct StepBatch {
     /// The group that coordinates them.
     pub home: GroupId,
-    /// The group that logs the bundle. If that is the home, the steps are `Begin` and `Decide`, otherwise `Prepare` and
+    /// The group that logs the batch. If that is the home, the steps are `Begin` and `Decide`, otherwise `Prepare` and
     /// `Resolve`.
     pub target: GroupId,
     /// The steps one after the other, opaque until they are applied.
@@ -37,38 +37,38 @@ pub struct TxnBundle {
     /// The users of the prepares, by the index of the step.
     pub by: BundleGrants,
 }
-wire_struct!(TxnBundle { home, target, body, by });
+wire_struct!(StepBatch { home, target, body, by });
 
-impl TxnBundle {
+impl StepBatch {
     /// Its steps in order. They end before one that is malformed, of another home, or beyond [`STEPS_LIMIT`].
-    pub fn steps(self) -> BundleSteps {
-        BundleSteps { bundle: self, offset: 0, index: 0 }
+    pub fn steps(self) -> BatchedSteps {
+        BatchedSteps { batch: self, offset: 0, index: 0 }
     }
 }
 
-/// Decodes the steps of a [`TxnBundle`] one by one.
+/// Decodes the steps of a [`StepBatch`] one by one.
 #[derive(Clone, Debug, Default)]
-pub struct BundleSteps {
-    bundle: TxnBundle,
+pub struct BatchedSteps {
+    batch: StepBatch,
     offset: usize,
     index: u32,
 }
 
-impl BundleSteps {
+impl BatchedSteps {
     /// The number of bytes after the steps that were returned.
     #[inline]
     pub fn remaining(&self) -> usize {
-        self.bundle.body.len() - self.offset
+        self.batch.body.len() - self.offset
     }
 
     fn decode(&self, reader: &mut Reader<'_>) -> Result<Command, DecodeError> {
-        let is_home = self.bundle.home == self.bundle.target;
+        let is_home = self.batch.home == self.batch.target;
         let fields = reader.array_len()?;
         let tag = u8::decode(reader)?;
         let txn = TxnId::decode(reader)?;
         let attempt = Attempt::decode(reader)?;
-        if attempt.home != self.bundle.home {
-            return Err(DecodeError::Expected("an attempt of the bundle's home"));
+        if attempt.home != self.batch.home {
+            return Err(DecodeError::Expected("an attempt of the batch's home"));
         }
         Ok(match (tag, fields) {
             (PREPARE, 7) => {
@@ -76,7 +76,7 @@ impl BundleSteps {
                 let participants = Decode::decode(reader)?;
                 let action = Decode::decode(reader)?;
                 let deadline = Decode::decode(reader)?;
-                let by = self.bundle.by.of(self.index).clone();
+                let by = self.batch.by.of(self.index).clone();
                 if is_home {
                     Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
                 } else {
@@ -97,38 +97,38 @@ impl BundleSteps {
     }
 }
 
-impl Iterator for BundleSteps {
+impl Iterator for BatchedSteps {
     type Item = Command;
 
     fn next(&mut self) -> Option<Command> {
-        if self.offset == self.bundle.body.len() || self.index as usize == STEPS_LIMIT {
+        if self.offset == self.batch.body.len() || self.index as usize == STEPS_LIMIT {
             return None;
         }
-        let mut reader = Reader::sharing(&self.bundle.body, self.offset);
+        let mut reader = Reader::sharing(&self.batch.body, self.offset);
         let step = self.decode(&mut reader).ok()?;
-        self.offset = self.bundle.body.len() - reader.remaining();
+        self.offset = self.batch.body.len() - reader.remaining();
         self.index += 1;
         Some(step)
     }
 }
 
 impl Command {
-    /// The steps of a bundle of transactions; for any other command, the command itself.
+    /// The steps of a step batch; for any other command, the command itself.
     pub fn steps(&self) -> impl Iterator<Item = Command> + use<> {
         let (alone, steps) = match self {
-            Command::TxnBundle(bundle) => (None, bundle.clone().steps()),
-            other => (Some(other.clone()), BundleSteps::default()),
+            Command::StepBatch(batch) => (None, batch.clone().steps()),
+            other => (Some(other.clone()), BatchedSteps::default()),
         };
         alone.into_iter().chain(steps)
     }
 
-    /// The home and the target of a bundle that can have this command of `group` as a step.
+    /// The home and the target of a batch that can have this command of `group` as a step.
     #[inline]
-    pub fn bundled_between(&self, group: GroupId) -> Option<(GroupId, GroupId)> {
+    pub fn batched_between(&self, group: GroupId) -> Option<(GroupId, GroupId)> {
         let (attempt, fits) = match self {
             Command::Begin(Begin { txn, attempt, age, action, .. })
             | Command::Prepare(Prepare { txn, attempt, age, action, .. }) => {
-                (attempt, age.id == txn.id && action.encoded_len() <= BUNDLED_BYTES)
+                (attempt, age.id == txn.id && action.encoded_len() <= BATCHED_BYTES)
             }
             Command::Decide(Decide { attempt, verdict: Verdict::Commit, replies, .. }) => {
                 (attempt, replies.iter().all(|reply| matches!(reply, Reply::Done(_))))
@@ -142,15 +142,15 @@ impl Command {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct TxnBundleBuilder {
+pub struct StepBatchBuilder {
     between: (GroupId, GroupId),
     count: u32,
     body: Vec<u8>,
     by: BundleGrants,
 }
 
-impl TxnBundleBuilder {
-    /// Adds a step, given its [home and target](Command::bundled_between). Returns false if it needs a new bundle.
+impl StepBatchBuilder {
+    /// Adds a step, given its [home and target](Command::batched_between). Returns false if it needs a new batch.
     pub fn push(&mut self, between: (GroupId, GroupId), step: &Command) -> bool {
         if self.count > 0 && (self.between != between || self.count as usize == STEPS_LIMIT) {
             return false;
@@ -158,7 +158,7 @@ impl TxnBundleBuilder {
         match step {
             Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
             | Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }) => {
-                let is_set = planted!(Bug::TxnBundleHasOneUser => !self.by.all().is_empty(), else false);
+                let is_set = planted!(Bug::StepBatchHasOneUser => !self.by.all().is_empty(), else false);
                 if !is_set && !self.by.set(self.count, by) {
                     return false;
                 }
@@ -167,7 +167,7 @@ impl TxnBundleBuilder {
             Command::Decide(Decide { txn, attempt, at, .. }) | Command::Resolve(Resolve { txn, attempt, at, .. }) => {
                 self.encode(&[&COMMIT, txn, attempt, at]);
             }
-            _ => unreachable!("only steps of transactions are bundled"),
+            _ => unreachable!("only steps of transactions are batched"),
         }
         self.between = between;
         self.count += 1;
@@ -184,28 +184,28 @@ impl TxnBundleBuilder {
         }
     }
 
-    /// Empties the builder. Returns a single step as a plain command, and several as a bundle.
+    /// Empties the builder. Returns a single step as a plain command, and several as a batch.
     pub fn take(&mut self) -> Option<Command> {
-        let TxnBundleBuilder { between: (home, target), count, body, by } = std::mem::take(self);
-        let bundle = TxnBundle { home, target, body: body.into(), by };
-        if count > 1 { Some(Command::TxnBundle(bundle)) } else { bundle.steps().next() }
+        let StepBatchBuilder { between: (home, target), count, body, by } = std::mem::take(self);
+        let batch = StepBatch { home, target, body: body.into(), by };
+        if count > 1 { Some(Command::StepBatch(batch)) } else { batch.steps().next() }
     }
 }
 
-/// Bundles the consecutive steps among the proposals of `group`, and keeps their order.
-pub fn bundle_commands(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> Vec<Command> {
+/// Batches the consecutive steps among the proposals of `group`, and keeps their order.
+pub fn batch_steps(proposals: impl IntoIterator<Item = Command>, group: GroupId) -> Vec<Command> {
     let proposals = proposals.into_iter();
     if proposals.size_hint().1 == Some(1) {
         return proposals.collect();
     }
     let mut commands = Vec::new();
-    let mut builder = TxnBundleBuilder::default();
+    let mut builder = StepBatchBuilder::default();
     for command in proposals {
-        match command.bundled_between(group) {
+        match command.batched_between(group) {
             Some(between) if builder.push(between, &command) => {}
             Some(between) => {
                 commands.extend(builder.take());
-                assert!(builder.push(between, &command), "an empty bundle has room for a step");
+                assert!(builder.push(between, &command), "an empty batch has room for a step");
             }
             None => commands.extend(builder.take().into_iter().chain([command])),
         }
@@ -217,7 +217,7 @@ pub fn bundle_commands(proposals: impl IntoIterator<Item = Command>, group: Grou
 /// A participant's yes votes and acknowledgements for many attempts of one home, from applied state. All other votes
 /// are sent separately.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct TxnBundleReply {
+pub struct StepBatchReply {
     pub group: GroupId,
     pub counter: u64,
     /// The latest date and the greatest timestamp of the votes. No decision on any of them is below these.
@@ -230,9 +230,9 @@ pub struct TxnBundleReply {
     /// not wait.
     pub waiting: Vec<(TxnId, Attempt)>,
 }
-wire_struct!(TxnBundleReply { group, counter, at, yes, resolved, waiting });
+wire_struct!(StepBatchReply { group, counter, at, yes, resolved, waiting });
 
-impl TxnBundleReply {
+impl StepBatchReply {
     pub fn count(&self) -> usize {
         self.yes.len() + self.resolved.len() + self.waiting.len()
     }
@@ -241,16 +241,16 @@ impl TxnBundleReply {
     pub fn push(&mut self, message: &TxnMessage) -> bool {
         match message {
             TxnMessage::Vote(Vote { txn, attempt, vote, counter, at, values, .. })
-                if values.is_empty() && planted!(Bug::BundledVotesAllYes => true, else *vote == VoteKind::Yes) =>
+                if values.is_empty() && planted!(Bug::BatchedVotesAllYes => true, else *vote == VoteKind::Yes) =>
             {
                 // The votes share their latest moment, so that no commit can be earlier than one of its votes.
-                let is_later = planted!(Bug::BundledVotesAtFirst => self.yes.is_empty(), else true);
+                let is_later = planted!(Bug::BatchedVotesAtFirst => self.yes.is_empty(), else true);
                 self.counter = self.counter.max(*counter);
                 self.at = if is_later { self.at.latest(*at) } else { self.at };
                 self.yes.push((*txn, *attempt));
             }
             TxnMessage::Resolved(Resolved { txn, attempt, .. }) => self.resolved.push((*txn, *attempt)),
-            TxnMessage::TxnBundleReply(other) if other.count() == other.waiting.len() => {
+            TxnMessage::StepBatchReply(other) if other.count() == other.waiting.len() => {
                 self.waiting.extend(&other.waiting)
             }
             _ => return false,
@@ -267,14 +267,14 @@ impl TxnBundleReply {
         self.yes.iter().map(move |&(txn, attempt)| Vote { txn, attempt, group, vote, counter, at, values: Vec::new() })
     }
 
-    /// Empties the reply. Returns a single vote or acknowledgement as a plain message, and several as a bundle.
+    /// Empties the reply. Returns a single vote or acknowledgement as a plain message, and several as a batch.
     pub fn take(&mut self) -> Option<TxnMessage> {
         let reply = std::mem::take(self);
         match (reply.count(), &reply.yes[..], &reply.resolved[..]) {
             (0, ..) => None,
             (1, [_], _) => reply.votes().next().map(TxnMessage::Vote),
             (1, _, &[(txn, attempt)]) => Some(TxnMessage::Resolved(Resolved { txn, attempt, group: reply.group })),
-            _ => Some(TxnMessage::TxnBundleReply(reply)),
+            _ => Some(TxnMessage::StepBatchReply(reply)),
         }
     }
 }

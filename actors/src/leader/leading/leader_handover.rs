@@ -16,7 +16,7 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::{
-    LeaderTransferCall, LeaderTransferDone, LeaderTransferResult, OperatorAnswer,
+    LeaderHandoverCall, LeaderHandoverDone, LeaderHandoverResult, OperatorAnswer,
 };
 use drachma_protocol::message::paxos::StartElection;
 use drachma_protocol::planted::planted;
@@ -33,14 +33,14 @@ const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
 
 /// The handover of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LeaderTransfers {
-    open: Option<LeaderTransfer>,
+pub(super) struct LeaderHandovers {
+    open: Option<LeaderHandover>,
     // The earliest time for a handover because of a full disk.
     next_attempt: Time,
 }
 
 #[derive(Clone, Debug)]
-struct LeaderTransfer {
+struct LeaderHandover {
     to: NodeId,
     fallback: Fallback,
     requesters: Vec<Origin>,
@@ -70,7 +70,7 @@ pub(super) enum HandoverAction {
     Follow(Time),
 }
 
-impl LeaderTransfers {
+impl LeaderHandovers {
     pub(super) fn is_open(&self) -> bool {
         self.open.is_some()
     }
@@ -90,7 +90,7 @@ impl LeaderTransfers {
     pub(super) fn on_call(
         &mut self,
         origin: Origin,
-        call: LeaderTransferCall,
+        call: LeaderHandoverCall,
         is_busy: bool,
         replication: &Replication,
         cx: &mut Context<'_>,
@@ -100,20 +100,20 @@ impl LeaderTransfers {
         }
         let own = KnownLeader { ballot: replication.ballot(), node: cx.common.config.node };
         if call.target == Some(cx.common.config.node) {
-            return answer(origin, LeaderTransferResult::Already, own, cx.effects);
+            return answer(origin, LeaderHandoverResult::Already, own, cx.effects);
         }
         if is_busy {
-            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
+            return answer(origin, LeaderHandoverResult::Busy, own, cx.effects);
         }
         if let Some(open) = &mut self.open {
             if call.target.is_none_or(|node| node == open.to) && open.requesters.len() < REQUESTERS_LIMIT {
                 return open.requesters.push(origin);
             }
-            return answer(origin, LeaderTransferResult::Busy, own, cx.effects);
+            return answer(origin, LeaderHandoverResult::Busy, own, cx.effects);
         }
         let chosen = match call.target {
             Some(node) => check_successor(node, replication, cx.common).map(|()| node),
-            None => best_successor(&[], replication, cx.common).ok_or(LeaderTransferResult::Down),
+            None => best_successor(&[], replication, cx.common).ok_or(LeaderHandoverResult::Down),
         };
         let fallback = if call.target.is_some() { Fallback::GiveUp } else { Fallback::AnySuccessor };
         match chosen {
@@ -150,9 +150,9 @@ impl LeaderTransfers {
         assert!(self.open.is_none(), "only one handover at a time");
         assert!(to != cx.common.config.node, "a leader hands over to another node");
         let until = cx.common.now + cx.common.config.leader_timeout;
-        self.open = Some(LeaderTransfer { to, fallback, requesters, until, is_notified: false, superseded: false });
+        self.open = Some(LeaderHandover { to, fallback, requesters, until, is_notified: false, superseded: false });
         let log = replication.log();
-        cx.effects.notice(Event::LeaderTransfer, format!("to {to}, {} of {}", log.chosen(), log.length()));
+        cx.effects.notice(Event::LeaderHandover, format!("to {to}, {} of {}", log.chosen(), log.length()));
         self.notify_successor(replication, cx);
     }
 
@@ -186,7 +186,7 @@ impl LeaderTransfers {
         cx: &mut Context<'_>,
     ) -> HandoverAction {
         match &self.open {
-            Some(open) if open.to == node => self.fail(LeaderTransferResult::Down, replication, cx),
+            Some(open) if open.to == node => self.fail(LeaderHandoverResult::Down, replication, cx),
             _ => HandoverAction::Continue,
         }
     }
@@ -196,24 +196,24 @@ impl LeaderTransfers {
         let Some(open) = self.open.as_ref().filter(|open| cx.common.now >= open.until) else {
             return HandoverAction::Continue;
         };
-        let end = if open.is_notified { LeaderTransferResult::NotTaken } else { LeaderTransferResult::Lagging };
-        cx.effects.timer(Timer::LeaderTransferEnd);
+        let end = if open.is_notified { LeaderHandoverResult::NotTaken } else { LeaderHandoverResult::Lagging };
+        cx.effects.timer(Timer::LeaderHandoverEnd);
         self.fail(end, replication, cx)
     }
 
     /// Ends a failed handover, or tries another successor if any would do. A superseded leader cannot continue.
-    fn fail(&mut self, end: LeaderTransferResult, replication: &Replication, cx: &mut Context<'_>) -> HandoverAction {
+    fn fail(&mut self, end: LeaderHandoverResult, replication: &Replication, cx: &mut Context<'_>) -> HandoverAction {
         planted!(Bug::TransferWithoutEnd => return self.postpone(cx.common), else {});
         if self.open.as_ref().is_some_and(|open| open.superseded) {
             cx.common.leader = None; // The successor does not lead yet.
             return HandoverAction::Follow(cx.common.back_off());
         }
-        let Some(LeaderTransfer { to, fallback, requesters, .. }) = self.open.take() else {
+        let Some(LeaderHandover { to, fallback, requesters, .. }) = self.open.take() else {
             return HandoverAction::Continue;
         };
-        cx.effects.notice(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
+        cx.effects.notice(Event::LeaderHandoverEnded, format!("to {to}: {end:?}"));
         if fallback == Fallback::AnySuccessor
-            && end == LeaderTransferResult::Down
+            && end == LeaderHandoverResult::Down
             && let Some(next) = best_successor(&[], replication, cx.common)
         {
             self.begin(next, fallback, requesters, replication, cx);
@@ -238,12 +238,12 @@ impl LeaderTransfers {
         let Some(open) = self.open else { return };
         let newer = cx.common.leader.filter(|leader| leader.ballot > own);
         if let Some(KnownLeader { ballot, node }) = newer {
-            cx.effects.notice(Event::LeaderTransferred, format!("{node} leads with {ballot}"));
+            cx.effects.notice(Event::LeaderHandedOver, format!("{node} leads with {ballot}"));
         }
         let refusal = cx.common.refusal();
         for requester in open.requesters {
             match newer {
-                Some(leader) => answer(requester, LeaderTransferResult::Moved, leader, cx.effects),
+                Some(leader) => answer(requester, LeaderHandoverResult::Moved, leader, cx.effects),
                 None => cx.effects.reply(requester, refusal.clone()),
             }
         }
@@ -251,7 +251,7 @@ impl LeaderTransfers {
 }
 
 #[cfg(any(feature = "planted", debug_assertions))]
-impl LeaderTransfers {
+impl LeaderHandovers {
     /// Repeats a failed step instead of ending the handover.
     fn postpone(&mut self, common: &Common) -> HandoverAction {
         if let Some(open) = &mut self.open {
@@ -262,18 +262,18 @@ impl LeaderTransfers {
 }
 
 /// Checks whether a follower can take over; otherwise returns the reason.
-fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderTransferResult> {
-    let follower = replication.followers.get(node).ok_or(LeaderTransferResult::NotMember)?;
+fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderHandoverResult> {
+    let follower = replication.followers.get(node).ok_or(LeaderHandoverResult::NotMember)?;
     let voter = common.membership.known().and_then(|members| members.voter(node));
     if voter.is_none_or(|voter| voter.incarnation.is_witness()) {
-        return Err(LeaderTransferResult::NotMember);
+        return Err(LeaderHandoverResult::NotMember);
     }
     let silent = common.now.since(follower.last_heard) >= common.config.leader_timeout;
     if common.failure_detector.is_down(node) || silent || follower.voter.is_none() {
-        return Err(LeaderTransferResult::Down);
+        return Err(LeaderHandoverResult::Down);
     }
     let is_ready = replication.is_nearly_caught_up(follower) && follower.knows_it_votes(common);
-    if is_ready { Ok(()) } else { Err(LeaderTransferResult::Lagging) }
+    if is_ready { Ok(()) } else { Err(LeaderHandoverResult::Lagging) }
 }
 
 /// The most up-to-date follower that can take over, `except` these.
@@ -290,7 +290,7 @@ fn has_drained(successor: NodeId, replication: &Replication) -> bool {
     accepted && replication.in_flight() == 0
 }
 
-fn answer(origin: Origin, end: LeaderTransferResult, leader: KnownLeader, effects: &mut Effects) {
-    let done = LeaderTransferDone { end, leader: leader.node, ballot: leader.ballot };
-    effects.reply(origin, Response::Operator(OperatorAnswer::LeaderTransfer(done)));
+fn answer(origin: Origin, end: LeaderHandoverResult, leader: KnownLeader, effects: &mut Effects) {
+    let done = LeaderHandoverDone { end, leader: leader.node, ballot: leader.ballot };
+    effects.reply(origin, Response::Operator(OperatorAnswer::LeaderHandover(done)));
 }

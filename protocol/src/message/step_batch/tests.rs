@@ -1,4 +1,4 @@
-//! Tests packing two-phase commit steps and their replies into bundles, and unpacking them.
+//! Tests packing two-phase commit steps and their replies into batches, and unpacking them.
 
 use super::*;
 use crate::ids::{AccountId, TransferId};
@@ -36,19 +36,19 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
     Prepare { by: Grant::new(format!("u{user}").parse().unwrap(), &[UserRole::Poster], None, None).unwrap(), ..prepare }
 }
 
-/// Bundles the commands, checks that they survive encoding and decoding, and returns the number of steps in each
+/// Batches the commands, checks that they survive encoding and decoding, and returns the number of steps in each
 /// resulting command.
 #[track_caller]
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
-    let bundles: Vec<Command> = from_slice(&to_vec(&bundle_commands(commands.to_vec(), group))).unwrap();
-    assert_eq!(bundles.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
-    assert!(bundles.iter().all(|bundle| matches!(bundle, Command::TxnBundle(_)) == (bundle.steps().count() > 1)));
-    bundles.iter().map(|bundle| bundle.steps().count()).collect()
+    let bundles: Vec<Command> = from_slice(&to_vec(&batch_steps(commands.to_vec(), group))).unwrap();
+    assert_eq!(batches.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
+    assert!(batches.iter().all(|batch| matches!(batch, Command::StepBatch(_)) == (batch.steps().count() > 1)));
+    batches.iter().map(|batch| batch.steps().count()).collect()
 }
 
-fn bundle_of(steps: u64) -> TxnBundle {
-    match bundle_commands((0..steps).map(prepare), TARGET).pop() {
-        Some(Command::TxnBundle(bundle)) => bundle,
+fn batch_of(steps: u64) -> StepBatch {
+    match batch_steps((0..steps).map(prepare), TARGET).pop() {
+        Some(Command::StepBatch(batch)) => batch,
         other => panic!("{other:?}"),
     }
 }
@@ -69,11 +69,11 @@ fn steps_come_out_as_they_went_in_with_their_users() {
         other => other,
     });
     assert_eq!(sizes(&at_home, HOME), [6]);
-    assert_eq!(sizes(&at_home, TARGET), [1; 6], "a bundle would turn them into the steps of a participant");
+    assert_eq!(sizes(&at_home, TARGET), [1; 6], "a batch would turn them into the steps of a participant");
 }
 
 #[test]
-fn a_command_that_cannot_be_bundled_keeps_its_position() {
+fn a_command_that_cannot_be_batched_keeps_its_position() {
     let foreign = Attempt { home: GroupId(3), ..key(9).1 };
     let values = vec![OperationReply { operation: 0, reply: Reply::Value(None) }];
     let others = [
@@ -88,35 +88,35 @@ fn a_command_that_cannot_be_bundled_keeps_its_position() {
     }
     let Resolve { txn, attempt, verdict, at, .. } = resolve_of(1);
     let decide = |reply| Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![reply] });
-    assert_eq!(decide(Reply::Done(Nothing {})).bundled_between(HOME), Some((HOME, HOME)));
-    assert_eq!(decide(Reply::Value(None)).bundled_between(HOME), None);
+    assert_eq!(decide(Reply::Done(Nothing {})).batched_between(HOME), Some((HOME, HOME)));
+    assert_eq!(decide(Reply::Value(None)).batched_between(HOME), None);
 }
 
 #[test]
-fn a_bundle_ends_at_its_limits() {
+fn a_batch_ends_at_its_limits() {
     let many = |count: usize| (0..count as u64).map(prepare).collect::<Vec<_>>();
     assert_eq!(sizes(&many(STEPS_LIMIT), TARGET), [STEPS_LIMIT]);
     assert_eq!(sizes(&many(STEPS_LIMIT + 1), TARGET), [STEPS_LIMIT, 1]);
-    // A bundle has space for 64 different users.
+    // A batch has space for 64 different users.
     let users: Vec<_> = (0..66).map(|user| Command::Prepare(sent_by(user, prepare_of(user, 1)))).collect();
     assert_eq!(sizes(&users, TARGET), [64, 2]);
-    let fits = (1..).take_while(|bytes| prepare_of(1, *bytes).action.encoded_len() <= BUNDLED_BYTES).last().unwrap();
+    let fits = (1..).take_while(|bytes| prepare_of(1, *bytes).action.encoded_len() <= BATCHED_BYTES).last().unwrap();
     let pair = |bytes| [prepare(2), Command::Prepare(prepare_of(1, bytes))];
     assert_eq!((sizes(&pair(fits), TARGET), sizes(&pair(fits + 1), TARGET)), (vec![2], vec![1, 1]));
 }
 
 #[test]
-fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
-    let good = bundle_of(3);
-    let count = |bundle: TxnBundle| bundle.steps().count();
-    let with = |body: Vec<u8>| TxnBundle { body: body.into(), ..good.clone() };
+fn the_steps_of_a_malformed_batch_end_at_its_first_fault() {
+    let good = batch_of(3);
+    let count = |batch: StepBatch| batch.steps().count();
+    let with = |body: Vec<u8>| StepBatch { body: body.into(), ..good.clone() };
     for length in 0..good.body.len() {
         let steps: Vec<_> = with(good.body[..length].to_vec()).steps().collect();
         assert!(steps.len() < 3 && steps.iter().zip(0..).all(|(step, number)| *step == prepare(number)));
     }
     let (txn, attempt) = key(1);
     let tagged = |tag: u8| {
-        let mut builder = TxnBundleBuilder::default();
+        let mut builder = StepBatchBuilder::default();
         builder.encode(&[&tag, &txn, &attempt, &Moment::default()]);
         builder.body
     };
@@ -126,7 +126,7 @@ fn the_steps_of_a_malformed_bundle_end_at_its_first_fault() {
         assert_eq!(count(with([&good.body[..], &fault[..], &good.body[..]].concat())), 3);
     }
     assert_eq!(count(with(good.body.repeat(STEPS_LIMIT))), STEPS_LIMIT);
-    assert_eq!(count(TxnBundle { home: GroupId(3), ..good.clone() }), 0, "a group only speaks for its own attempts");
+    assert_eq!(count(StepBatch { home: GroupId(3), ..good.clone() }), 0, "a group only speaks for its own attempts");
 }
 
 fn vote(number: u64, vote: VoteKind, at: Moment) -> Vote {
@@ -137,7 +137,7 @@ fn vote(number: u64, vote: VoteKind, at: Moment) -> Vote {
 #[test]
 fn votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
     let moments = [Moment::with_lead(Date(1), 0), Moment::with_lead(Date(3), 0), Moment::with_lead(Date(2), 9_000)];
-    let mut reply = TxnBundleReply::default();
+    let mut reply = StepBatchReply::default();
     for (number, at) in (0..).zip(moments) {
         assert!(reply.push(&TxnMessage::Vote(vote(number, VoteKind::Yes, at))));
     }
@@ -148,7 +148,7 @@ fn votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
 
 #[test]
 fn refusals_and_votes_with_values_travel_alone_and_so_does_a_single_step() {
-    let mut reply = TxnBundleReply::default();
+    let mut reply = StepBatchReply::default();
     let at = Moment::default();
     let values = vec![OperationReply { operation: 0, reply: Reply::Value(None) }];
     assert!(!reply.push(&TxnMessage::Vote(vote(1, VoteKind::Die, at))));
