@@ -33,6 +33,10 @@ impl<K: Clone + Ord, Q: Queue> RoundRobin<K, Q> {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     pub fn get(&self, key: &K) -> Option<&Q> {
         self.queues.get(key)
     }

@@ -4,7 +4,7 @@
 //! and the second is the age counter. A lower counter is older: under wait-die, an older transaction waits for a
 //! younger one, and a younger one votes `Die`. An empty list of votes usually means that the transaction waits.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, clippy::wildcard_imports, reason = "it is test code")]
 
 pub mod moving;
 

@@ -15,7 +15,7 @@ use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::FrameKind;
 
-use crate::support::{RawConnection, Received, TestCluster, raw_command, raw_frame, transfer};
+use crate::support::{Received, TestCluster, raw_command, raw_frame, transfer};
 
 const G1: GroupId = GroupId(1);
 

@@ -11,7 +11,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::hello::{ConnectionRefusal, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
-use drachma_protocol::message::{PaxosMessage, TxnMessage, peer};
+use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::time::{Date, LogTime, Moment};
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, FrameKind};

@@ -11,7 +11,7 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::support::{RawConnection, TIMEOUT, TestCluster, batch, raw_command, transfer};
+use crate::support::{TIMEOUT, TestCluster, batch, raw_command, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);

@@ -1,7 +1,6 @@
 //! Tests which forged claims other nodes accept from the holder of a node certificate.
 
 use drachma::local::data;
-use drachma_actors::role::Message;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Response};

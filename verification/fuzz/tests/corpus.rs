@@ -96,7 +96,7 @@ fn random_histories_pass_and_planted_bugs_do_not() {
             let panic = (0..50).find_map(|seed| catch_unwind(|| drachma_fuzz::history(&random_history(seed))).err());
             plant(None);
             let text = panic.and_then(|payload| payload.downcast::<String>().ok());
-            assert!(text.as_ref().is_some_and(|text| text.contains(part)), "{}: {text:?}", bug.name());
+            assert!(text.as_ref().is_some_and(|text| text.contains(part)), "{}: {text:?}", bug);
         }
     }
 }

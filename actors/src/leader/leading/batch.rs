@@ -88,7 +88,7 @@ struct UserQueue {
 
 impl Queue for UserQueue {
     fn is_empty(&self) -> bool {
-        self.connections.len() == 0
+        self.connections.is_empty()
     }
 }
 
@@ -109,7 +109,7 @@ impl Batch {
     }
 
     pub(super) fn has_clients(&self) -> bool {
-        self.users.len() > 0
+        !self.users.is_empty()
     }
 
     /// Whether the commands take at least this many bytes.
@@ -205,7 +205,7 @@ impl Batch {
 
     pub(super) fn check(&self) {
         assert!(self.bytes <= Pool::ceiling(WAITING_BYTES), "the size of waiting commands is limited");
-        assert_eq!(self.bytes == 0, self.users.len() == 0, "only waiting commands take room");
+        assert_eq!(self.bytes == 0, self.users.is_empty(), "only waiting commands take room");
     }
 
     pub(super) fn take_clients(&mut self) -> Batch {

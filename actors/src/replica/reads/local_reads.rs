@@ -159,7 +159,7 @@ impl LocalReads {
         if ledger.is_busy() && ledger.view().awaits_disk() {
             return self.refuse_expired(cx);
         }
-        if ledger.is_busy() || (self.arrived.len() == 0 && self.waiting.is_empty()) {
+        if ledger.is_busy() || (self.arrived.is_empty() && self.waiting.is_empty()) {
             return;
         }
         let position = Position { applied: ledger.applied(), fresh: self.age.fresh(ledger.applied()) };
@@ -178,7 +178,7 @@ impl LocalReads {
         {
             budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, state, cx));
         }
-        if budget == 0 && self.arrived.len() > 0 {
+        if budget == 0 && !self.arrived.is_empty() {
             cx.effects.push(Effect::Continue);
         }
     }
@@ -186,7 +186,7 @@ impl LocalReads {
     /// Refuses expired reads while an entry waits for a disk, perhaps for long. Nothing can be read meanwhile.
     fn refuse_expired(&mut self, cx: &mut ReadContext<'_>) {
         let now = cx.common.now;
-        if self.arrived.len() == 0 && self.first_end.is_none_or(|end| now < end) {
+        if self.arrived.is_empty() && self.first_end.is_none_or(|end| now < end) {
             return;
         }
         // Also move new reads to the waiting ones, because the position will be different when the entry ends.

@@ -74,7 +74,7 @@ impl<C> CallQueue<C> {
             return None;
         }
         if cx.common.now < earliest {
-            self.recheck_at = (self.calls.len() > 0).then_some(earliest);
+            self.recheck_at = (!self.calls.is_empty()).then_some(earliest);
             return None;
         }
         if !self.calls.skip_to(|user| cx.allows(user.as_ref())) {
@@ -94,7 +94,7 @@ impl<C> CallQueue<C> {
     ) {
         cx.throttle.charge(by, throttle::CALL_COST + nanoseconds);
         cx.effects.reply(origin, response);
-        if self.calls.len() > 0 {
+        if !self.calls.is_empty() {
             cx.effects.push(Effect::Continue);
         }
     }

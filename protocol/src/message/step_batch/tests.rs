@@ -40,7 +40,7 @@ fn sent_by(user: u64, prepare: Prepare) -> Prepare {
 /// resulting command.
 #[track_caller]
 fn sizes(commands: &[Command], group: GroupId) -> Vec<usize> {
-    let bundles: Vec<Command> = from_slice(&to_vec(&batch_steps(commands.to_vec(), group))).unwrap();
+    let batches: Vec<Command> = from_slice(&to_vec(&batch_steps(commands.to_vec(), group))).unwrap();
     assert_eq!(batches.iter().flat_map(Command::steps).collect::<Vec<_>>(), commands);
     assert!(batches.iter().all(|batch| matches!(batch, Command::StepBatch(_)) == (batch.steps().count() > 1)));
     batches.iter().map(|batch| batch.steps().count()).collect()
