@@ -8,19 +8,15 @@
 //!   one.
 //! - Learned entries extend the chosen prefix without a gap, and leave the accepted ballot unchanged.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use crate::paxos::PART_BYTES;
 use crate::paxos::window::LogWindow;
-use crate::role::{Effect, Effects, Event};
-use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
+use crate::role::Event;
+use drachma_protocol::ids::{Ballot, NodeId, Slot};
 use drachma_protocol::log::lineage::LogStart;
 use drachma_protocol::message::PaxosMessage;
-use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::command::Entry;
-use drachma_protocol::message::operator::{LogPage, OperatorAnswer, PageCall};
 use drachma_protocol::message::paxos::{ChosenEntries, FetchChosen};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
@@ -28,17 +24,56 @@ use drachma_protocol::time::{Span, Time};
 use super::acceptor::{Acceptor, are_well_formed, check_leader_order};
 use super::common::Context;
 use super::executor::Executor;
+use super::log_reader::{LogReader, Purpose};
 
 /// Time after which a request for entries is repeated.
 const RETRY_INTERVAL: Span = Span::from_millis(100);
-/// Maximum number of reads from the disk in progress at which another one for an operator may begin.
-const SHOW_LIMIT: usize = 16;
 
-/// Entries being fetched from other replicas, or read back from the disk.
+/// Adds another replica's chosen entries to the log. Returns false if they do not fit it.
+pub(super) fn learn(
+    node: NodeId,
+    message: ChosenEntries,
+    last_leader: Ballot,
+    acceptor: &mut Acceptor,
+    cx: &mut Context<'_>,
+) -> bool {
+    let from = acceptor.log().chosen();
+    let before = acceptor.log().leader_before(from);
+    let Some(entries) = valid_entries(node, message, from, before, last_leader, acceptor, cx) else { return false };
+    if !entries.is_empty() {
+        acceptor.learn(entries, cx.effects);
+    }
+    true
+}
+
+/// The entries of a message from the slot `from` on, if they can be applied there. `before` is the last leader among
+/// the unapplied entries before that slot, and `last_leader` among the applied ones.
+pub(super) fn valid_entries(
+    node: NodeId,
+    message: ChosenEntries,
+    from: Slot,
+    before: Ballot,
+    last_leader: Ballot,
+    acceptor: &mut Acceptor,
+    cx: &mut Context<'_>,
+) -> Option<Vec<Bytes>> {
+    // A message that would leave a gap is the response to an earlier request.
+    if message.start > from || !are_well_formed(node, &message.entries, cx) {
+        return None;
+    }
+    let entries: Vec<Bytes> = message.entries.into_iter().skip(from.distance_from(message.start)).collect();
+    let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
+    if !acceptor.is_plausible(highest, last_leader) {
+        cx.effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
+        return None;
+    }
+    check_leader_order(node, &entries, before.max(last_leader), highest, cx).then_some(entries)
+}
+
+/// Fetches the chosen entries that this replica lacks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Learner {
     catch_up: Option<CatchUp>,
-    fetches: VecDeque<Fetch>,
 }
 
 /// A catch-up: the node that is asked, the length to reach, and when to ask again.
@@ -47,27 +82,6 @@ struct CatchUp {
     from: NodeId,
     target: Slot,
     retry: Time,
-}
-
-/// The purpose of reading entries back from the disk. Results arrive in the order of the requests.
-#[derive(Clone, Debug, Eq, PartialEq)]
-enum Fetch {
-    /// Apply them, from this slot on.
-    Apply(Slot),
-    /// Send them to another replica.
-    Serve { node: NodeId, from: Slot, is_filling_hole: bool },
-    /// Show them to an operator.
-    Show { origin: Origin, from: Slot },
-}
-
-/// What answers another replica's request for chosen entries.
-pub(super) enum Source {
-    /// The request is answered, or there is nothing to say.
-    Nothing,
-    /// The entries are being read from the disk.
-    Disk,
-    /// The log no longer has them, so the snapshot should be offered.
-    Snapshot,
 }
 
 impl Learner {
@@ -185,153 +199,54 @@ impl Learner {
     pub(super) fn end_catch_up(&mut self) {
         self.catch_up = None;
     }
-
-    /// Reads the next entries to apply back from the disk, so that it works while the backlog is applied.
-    pub(super) fn read_ahead(&mut self, acceptor: &Acceptor, executor: &Executor, effects: &mut Effects) {
-        let from = executor.end();
-        if executor.wants_refill(acceptor) && !self.fetches.contains(&Fetch::Apply(from)) {
-            self.fetch(Fetch::Apply(from), from, acceptor.log().start(), effects);
-        }
-    }
-
-    /// Handles another replica's request for chosen entries.
-    pub(super) fn on_fetch(
-        &mut self,
-        node: NodeId,
-        fetch: &FetchChosen,
-        acceptor: &Acceptor,
-        executor: &Executor,
-        cx: &mut Context<'_>,
-    ) -> Source {
-        let log = acceptor.log();
-        let start = acceptor.disk_start();
-        let from = fetch.from;
-        if from >= log.chosen() {
-            return Source::Nothing;
-        }
-        if from >= log.start() {
-            send_chosen(node, from, log.entries_from(from, log.chosen(), PART_BYTES), log, cx);
-            return Source::Nothing;
-        }
-        if from >= start {
-            if !self.fetches.iter().any(|other| matches!(other, Fetch::Serve { node: to, .. } if *to == node)) {
-                let purpose = Fetch::Serve { node, from, is_filling_hole: is_filling_hole(fetch) };
-                self.fetch(purpose, from, log.start(), cx.effects);
-            }
-            return Source::Disk;
-        }
-        if executor.lacks_state(acceptor) || cx.common.is_witness() {
-            return Source::Nothing;
-        }
-        // A witness needs no state, only the position from which to continue.
-        if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
-            let applied = executor.ledger().applied();
-            cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader: executor.last_leader() }));
-            return Source::Nothing;
-        }
-        Source::Snapshot
-    }
-
-    /// Handles entries read back from the disk. Returns the slot of the next entry to apply if that is unreadable.
-    pub(super) fn on_read_back(
-        &mut self,
-        start: Slot,
-        entries: Vec<Bytes>,
-        acceptor: &Acceptor,
-        executor: &mut Executor,
-        cx: &mut Context<'_>,
-    ) -> Option<Slot> {
-        match self.fetches.pop_front().expect("the shell only returns requested entries") {
-            // A snapshot has replaced the backlog meanwhile, or is about to.
-            Fetch::Apply(from) if from != executor.end() || executor.is_restoring(acceptor) => {
-                cx.effects.push(Effect::Continue);
-            }
-            Fetch::Apply(from) if entries.is_empty() => return Some(from),
-            Fetch::Apply(from) => {
-                assert_eq!(start, from, "results arrive in the order of the requests");
-                executor.refill(entries);
-                cx.effects.push(Effect::Continue);
-            }
-            Fetch::Serve { node, from, is_filling_hole } => {
-                assert_eq!(start, from, "results arrive in the order of the requests");
-                let is_hole = entries.is_empty() && from >= acceptor.disk_start();
-                // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
-                if !is_hole || (is_filling_hole && executor.ledger().applied() <= from) {
-                    send_chosen(node, start, entries, acceptor.log(), cx);
-                }
-            }
-            Fetch::Show { origin, from } => {
-                assert_eq!(start, from, "results arrive in the order of the requests");
-                show_page(origin, from, entries, acceptor.log(), cx.effects);
-            }
-        }
-        None
-    }
-
-    /// Shows chosen entries to an operator, except for those that only exist in a snapshot.
-    pub(super) fn show(&mut self, origin: Origin, call: PageCall, acceptor: &Acceptor, effects: &mut Effects) {
-        let log = acceptor.log();
-        let from = Slot(call.from).max(acceptor.disk_start().min(log.start()));
-        let chosen = log.chosen();
-        // Both numbers come from the caller, so their sum may overflow.
-        let until = chosen.min(Slot(from.0.saturating_add(u64::from(call.limit))));
-        if from >= until {
-            show_page(origin, from, Vec::new(), log, effects);
-        } else if from >= log.start() {
-            show_page(origin, from, log.entries_from(from, until, PART_BYTES), log, effects);
-        } else if self.fetches.len() >= SHOW_LIMIT {
-            effects.reply(origin, Response::refused(RefusalReason::Overloaded));
-        } else {
-            self.fetch(Fetch::Show { origin, from }, from, until.min(log.start()), effects);
-        }
-    }
-
-    fn fetch(&mut self, purpose: Fetch, from: Slot, until: Slot, effects: &mut Effects) {
-        assert!(from < until, "at least one entry is requested");
-        self.fetches.push_back(purpose);
-        effects.push(Effect::Fetch { from, until, bytes: PART_BYTES });
-    }
 }
 
-/// Adds another replica's chosen entries to the log. Returns false if they do not fit it.
-pub(super) fn learn(
-    node: NodeId,
-    message: ChosenEntries,
-    last_leader: Ballot,
-    acceptor: &mut Acceptor,
-    cx: &mut Context<'_>,
-) -> bool {
-    let from = acceptor.log().chosen();
-    let before = acceptor.log().leader_before(from);
-    let Some(entries) = valid_entries(node, message, from, before, last_leader, acceptor, cx) else { return false };
-    if !entries.is_empty() {
-        acceptor.learn(entries, cx.effects);
-    }
-    true
+/// What answers another replica's request for chosen entries.
+pub(super) enum Source {
+    /// The request is answered, or there is nothing to say.
+    Nothing,
+    /// The entries are being read from the disk.
+    Disk,
+    /// The log no longer has them, so the snapshot should be offered.
+    Snapshot,
 }
 
-/// The entries of a message from the slot `from` on, if they can be applied there. `before` is the last leader among
-/// the unapplied entries before that slot, and `last_leader` among the applied ones.
-pub(super) fn valid_entries(
+/// Handles another replica's request for chosen entries.
+pub(super) fn on_fetch(
     node: NodeId,
-    message: ChosenEntries,
-    from: Slot,
-    before: Ballot,
-    last_leader: Ballot,
-    acceptor: &mut Acceptor,
+    fetch: &FetchChosen,
+    reader: &mut LogReader,
+    acceptor: &Acceptor,
+    executor: &Executor,
     cx: &mut Context<'_>,
-) -> Option<Vec<Bytes>> {
-    // A message that would leave a gap is the response to an earlier request.
-    if message.start > from || !are_well_formed(node, &message.entries, cx) {
-        return None;
+) -> Source {
+    let log = acceptor.log();
+    let start = acceptor.disk_start();
+    let from = fetch.from;
+    if from >= log.chosen() {
+        return Source::Nothing;
     }
-    let entries: Vec<Bytes> = message.entries.into_iter().skip(from.distance_from(message.start)).collect();
-    let highest = entries.iter().filter_map(|entry| Entry::leader(entry)).max().unwrap_or_default();
-    if !acceptor.is_plausible(highest, last_leader) {
-        cx.effects.notice(Event::IgnoreMalformed, format!("{node}: no election can have used {highest}"));
-        return None;
+    if from >= log.start() {
+        send_chosen(node, from, log.entries_from(from, log.chosen(), PART_BYTES), log, cx);
+        return Source::Nothing;
     }
-    check_leader_order(node, &entries, before.max(last_leader), highest, cx).then_some(entries)
+    if from >= start {
+        if !reader.is_reading_for(node) {
+            let purpose = Purpose::Send { node, is_filling_hole: is_filling_hole(fetch) };
+            reader.read(purpose, from, log.start(), cx.effects);
+        }
+        return Source::Disk;
+    }
+    if executor.lacks_state(acceptor) || cx.common.is_witness() {
+        return Source::Nothing;
+    }
+    // A witness needs no state, only the position from which to continue.
+    if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
+        let applied = executor.ledger().applied();
+        cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader: executor.last_leader() }));
+        return Source::Nothing;
+    }
+    Source::Snapshot
 }
 
 /// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
@@ -354,9 +269,4 @@ pub(super) fn is_filling_hole(fetch: &FetchChosen) -> bool {
 /// Without entries, this is a hint that the chosen length is beyond `start`, or says that they are unavailable.
 pub(super) fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &LogWindow, cx: &mut Context<'_>) {
     cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen: log.chosen() }));
-}
-
-fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &LogWindow, effects: &mut Effects) {
-    let page = LogPage { from, entries, chosen: log.chosen() };
-    effects.reply(origin, Response::Operator(OperatorAnswer::Log(page)));
 }

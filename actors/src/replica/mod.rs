@@ -7,8 +7,10 @@
 //! | part | owns | does |
 //! |---|---|---|
 //! | [`acceptor`] | the promise and the log | responds to candidates and leaders, once [`log_disk`] allows it |
-//! | [`executor`] | the ledger | applies chosen entries in slices, and passes their outputs to the other roles |
-//! | [`learner`] | the catch-up | exchanges chosen entries with other replicas, and reads them back from the disk |
+//! | [`executor`] | the ledger | applies chosen entries in slices |
+//! | [`log_reader`] | the reads from the disk | reads back the entries that are no longer in memory |
+//! | [`learner`] | the catch-up | exchanges chosen entries with other replicas |
+//! | [`announcer`] | what the other roles were told | passes the executor's outputs and progress to them |
 //! | [`members`] | the last report | tells the leader role and the node who the members are |
 //! | [`reads`] | the waiting reads | serves clients at all consistency levels, and shares the time among them |
 //! | [`scans`] | the scans in progress | computes totals, and exports the shards that move away |
@@ -20,12 +22,14 @@
 //! answers the command line. A [`witness`] is a replica that applies nothing.
 
 mod acceptor;
+mod announcer;
 mod common;
 mod executor;
 #[cfg(test)]
 mod hole_tests;
 mod learner;
 mod log_disk;
+mod log_reader;
 mod members;
 mod operator;
 mod prefix;
@@ -37,6 +41,7 @@ mod snapshots;
 mod space;
 mod witness;
 
+use bytes::Bytes;
 use drachma_ledger::Ledger;
 use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
 use drachma_protocol::log::lineage::LogStart;
@@ -55,10 +60,12 @@ use drachma_protocol::time::Time;
 use crate::role::local::HeartbeatSeen;
 use crate::role::{Effect, Effects, Event, Input, LastState, LocalMessage, Message, Role, RoleSummary, Timer};
 use acceptor::{Acceptor, Vote};
+use announcer::Announcer;
 pub use common::ReplicaConfig;
 use common::{Common, HeardLeader, run_tasks};
 use executor::{Executor, Serving};
 use learner::{Learner, Source};
+use log_reader::{LogReader, Purpose};
 use members::MembersReport;
 use reads::Reads;
 use repair::Repair;
@@ -75,7 +82,9 @@ pub struct Replica {
     common: Common,
     acceptor: Acceptor,
     executor: Executor,
+    log_reader: LogReader,
     learner: Learner,
+    announcer: Announcer,
     members: MembersReport,
     reads: Reads,
     scans: Scans,
@@ -106,7 +115,9 @@ impl Replica {
             snapshots: Snapshots::new(&ledger),
             executor: Executor::new(ledger, &config),
             common: Common::new(config),
+            log_reader: LogReader::default(),
             learner: Learner::default(),
+            announcer: Announcer::new(),
             members: MembersReport::default(),
             reads: Reads::default(),
             scans: Scans::default(),
@@ -146,7 +157,7 @@ impl Replica {
     }
 
     /// The entry at `slot` if it is in memory, for checkers.
-    pub fn entry(&self, slot: Slot) -> Option<&bytes::Bytes> {
+    pub fn entry(&self, slot: Slot) -> Option<&Bytes> {
         self.acceptor.log().get(slot)
     }
 
@@ -273,7 +284,7 @@ impl Replica {
 
     /// Handles phase 1.
     fn on_prepare(&mut self, node: NodeId, prepare: &Prepare, effects: &mut Effects) {
-        let Replica { common, acceptor, executor, members, rollback, .. } = self;
+        let Replica { common, acceptor, executor, announcer, members, rollback, .. } = self;
         let cx = &mut common.with(effects);
         if !members.admits_candidate(node, prepare, acceptor, cx) {
             return;
@@ -284,7 +295,7 @@ impl Replica {
         }
         match acceptor.on_prepare(node, prepare.ballot, executor.last_leader(), cx) {
             Vote::Refused => return,
-            Vote::Promised => executor.reset_report(),
+            Vote::Promised => announcer.reset_report(),
             Vote::PromisedBefore => {}
         }
         let evidence = rollback.on_prepare(node, prepare, acceptor, executor.ledger(), cx);
@@ -349,7 +360,7 @@ impl Replica {
     }
 
     fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
-        let Replica { common, acceptor, executor, learner, snapshots, .. } = self;
+        let Replica { common, acceptor, executor, log_reader, snapshots, .. } = self;
         if fetch.mark.is_some_and(|mark| !prefix::continues(mark, acceptor, executor, common)) {
             // The logs may have forked, and these entries would replace some that only the requester has. The leader
             // learns of a fork from the requester's promises.
@@ -359,7 +370,7 @@ impl Replica {
         if repair::refuse_if_lacking(node, fetch, acceptor, executor, cx) {
             return;
         }
-        match learner.on_fetch(node, fetch, acceptor, executor, cx) {
+        match learner::on_fetch(node, fetch, log_reader, acceptor, executor, cx) {
             Source::Nothing => {}
             Source::Disk => snapshots.on_log_read(node, fetch.from, common.now),
             Source::Snapshot => snapshots.offer(node, acceptor, executor.ledger(), cx),
@@ -383,6 +394,30 @@ impl Replica {
             snapshots.interrupt_download();
             learner.raise_target(chosen);
             learner.continue_catch_up(acceptor, executor, cx);
+        }
+    }
+
+    /// Passes on entries that were read back from the disk. There are none if the first is unreadable.
+    fn on_read_back(&mut self, start: Slot, entries: Vec<Bytes>, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, log_reader, repair, .. } = self;
+        match log_reader.finish(start) {
+            // A snapshot has replaced the backlog meanwhile, or is about to.
+            Purpose::Apply if start != executor.end() || executor.is_restoring(acceptor) => {
+                effects.push(Effect::Continue);
+            }
+            Purpose::Apply if entries.is_empty() => repair.on_unreadable(start, acceptor, executor, effects),
+            Purpose::Apply => {
+                executor.refill(entries);
+                effects.push(Effect::Continue);
+            }
+            Purpose::Send { node, is_filling_hole } => {
+                let is_hole = entries.is_empty() && start >= acceptor.disk_start();
+                // If the entry is applied here, a snapshot will soon replace it, and be offered instead.
+                if !is_hole || (is_filling_hole && executor.ledger().applied() <= start) {
+                    learner::send_chosen(node, start, entries, acceptor.log(), &mut common.with(effects));
+                }
+            }
+            Purpose::Show(origin) => operator::show_page(origin, start, entries, acceptor.log(), effects),
         }
     }
 
@@ -480,7 +515,9 @@ impl Replica {
     fn on_operator(&mut self, origin: Origin, call: OperatorCall, effects: &mut Effects) {
         let response = match call {
             OperatorCall::ReplicaStatus(_) => Response::Operator(OperatorAnswer::ReplicaStatus(self.status())),
-            OperatorCall::Log(call) => return self.learner.show(origin, call, &self.acceptor, effects),
+            OperatorCall::Log(call) => {
+                return operator::show_log(origin, call, &mut self.log_reader, &self.acceptor, effects);
+            }
             _ if self.is_restoring() || self.common.is_witness() => Response::refused(RefusalReason::Lagging),
             OperatorCall::Measure(_) => match self.measure(self.common.now) {
                 Some(measurement) => Response::Operator(OperatorAnswer::Measure(measurement)),
@@ -521,7 +558,7 @@ impl Replica {
             self;
         let cx = &mut common.with(effects);
         // After the slice: if it has used up the backlog or reached a hole, nothing else would cause the next turn.
-        learner.read_ahead(acceptor, executor, cx.effects);
+        self.log_reader.read_ahead(acceptor, executor, cx.effects);
         repair.request_missing(acceptor, learner, executor, snapshots, cx);
         executor.decode_ahead(acceptor, common.config.parts, cx.effects);
         members.advance(executor.ledger(), acceptor, cx);
@@ -531,10 +568,10 @@ impl Replica {
         snapshots.on_outputs(executor, common);
 
         // Before the outputs, so that a client that gets `Moved` usually finds the new owner in this node's map.
-        executor.send_changes(cx.effects);
+        self.announcer.send_changes(executor, cx.effects);
         // Respond to reads that went through the log first, before others see a later value.
         reads.on_outputs(executor, cx);
-        executor.route(cx);
+        announcer::route(executor, cx);
         // Applying may have produced rows to flush, or require pages to be read.
         run_tasks(|| executor.ledger_mut().next_task(), cx.effects);
 
@@ -556,7 +593,7 @@ impl Replica {
         executor.trim(acceptor);
 
         // Report the progress last, so that it includes everything above.
-        executor.report_progress(acceptor, cx);
+        self.announcer.report_progress(acceptor, executor, cx);
         if executor.has_more(acceptor) {
             effects.push(Effect::Continue);
         }
@@ -566,6 +603,7 @@ impl Replica {
     fn apply(&mut self, effects: &mut Effects) {
         let mut slice = self.executor.begin_slice();
         while let Some(bytes) = self.executor.next_entry(&slice, &self.acceptor) {
+            self.announcer.before_applying(bytes, self.executor.ledger());
             let cost_before = self.snapshots.before_applying(bytes, self.executor.ledger());
             let is_done = self.executor.apply(&mut slice);
             self.snapshots.after_applying(cost_before, self.executor.ledger());
@@ -585,8 +623,8 @@ impl Replica {
 
     /// Reacts to the leader and the members of a new state between two entries.
     fn on_state(&mut self, effects: &mut Effects) {
-        let Replica { common, acceptor, executor, members, reads, scans, rollback, .. } = self;
-        executor.send_lineage(effects);
+        let Replica { common, acceptor, executor, announcer, members, reads, scans, rollback, .. } = self;
+        announcer.send_lineage(executor.ledger(), effects);
         // The members of a state that is being restored are outdated.
         let applied = executor.ledger().view().members();
         if !executor.is_restoring(acceptor)
@@ -599,8 +637,11 @@ impl Replica {
         }
 
         let cx = &mut common.with(effects);
-        match executor.update_serving(acceptor, cx) {
-            Some(Serving::Began) => rollback.report_soon(),
+        match executor.update_serving(acceptor, common) {
+            Some(Serving::Began(ballot)) => {
+                announcer.on_serving(ballot, executor.ledger(), cx);
+                rollback.report_soon();
+            }
             Some(Serving::Ended) => {
                 reads.refuse_confirmed(cx);
                 scans.release_exports(effects);
@@ -656,13 +697,10 @@ impl Role for Replica {
                 acceptor.on_persisted(token, cx);
                 rollback.on_persisted(token, effects);
             }
-            Input::Fetched { start, entries } => {
-                if let Some(slot) = learner.on_read_back(start, entries, acceptor, executor, cx) {
-                    repair.on_unreadable(slot, acceptor, executor, effects);
-                }
-            }
+            Input::Fetched { start, entries } => self.on_read_back(start, entries, effects),
             Input::TaskDone => {
-                executor.on_task_done();
+                self.announcer.on_task_done(executor.ledger());
+                executor.ledger_mut().collect_finished();
                 for file in snapshots.on_task_done(learner, executor.ledger(), cx) {
                     repair::on_file_damaged(file, acceptor, executor.ledger_mut(), snapshots, cx);
                 }

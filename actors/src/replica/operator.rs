@@ -1,11 +1,13 @@
-//! Answers operators' questions about the applied state, and describes the replica to them.
+//! Answers operators' questions about the applied state and the log, and describes the replica to them.
 
+use bytes::Bytes;
 use drachma_ledger::Ledger;
 use drachma_ledger::lsm::catch_holes;
+use drachma_protocol::ids::{Origin, Slot};
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::erasure::RetentionStatus;
 use drachma_protocol::message::moves::ACCOUNTS_PER_MOVE_LIMIT;
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{LogPage, OperatorAnswer, OperatorCall, PageCall};
 use drachma_protocol::model::BATCH_LIMIT;
 use drachma_protocol::time::Date;
 
@@ -13,7 +15,13 @@ use super::acceptor::Acceptor;
 use super::common::Common;
 use super::executor::Executor;
 use super::learner::Learner;
-use crate::role::RoleSummary;
+use super::log_reader::{LogReader, Purpose};
+use crate::paxos::PART_BYTES;
+use crate::paxos::window::LogWindow;
+use crate::role::{Effects, RoleSummary};
+
+/// Maximum number of reads from the disk in progress at which another one for an operator may begin.
+const SHOW_LIMIT: usize = 16;
 
 /// Answers a call that only reads the state.
 pub(super) fn read(call: OperatorCall, ledger: &Ledger) -> Response {
@@ -44,6 +52,35 @@ pub(super) fn read(call: OperatorCall, ledger: &Ledger) -> Response {
 /// The result of a read of the history, or a refusal if the read needs rows that are damaged.
 fn read_history(read: impl FnOnce() -> OperatorAnswer) -> Response {
     catch_holes(read).map_or(Response::refused(RefusalReason::Lagging), Response::Operator)
+}
+
+/// Shows chosen entries to an operator, except for those that only exist in a snapshot.
+pub(super) fn show_log(
+    origin: Origin,
+    call: PageCall,
+    reader: &mut LogReader,
+    acceptor: &Acceptor,
+    effects: &mut Effects,
+) {
+    let log = acceptor.log();
+    let from = Slot(call.from).max(acceptor.disk_start().min(log.start()));
+    let chosen = log.chosen();
+    // Both numbers come from the caller, so their sum may overflow.
+    let until = chosen.min(Slot(from.0.saturating_add(u64::from(call.limit))));
+    if from >= until {
+        show_page(origin, from, Vec::new(), log, effects);
+    } else if from >= log.start() {
+        show_page(origin, from, log.entries_from(from, until, PART_BYTES), log, effects);
+    } else if reader.in_progress() >= SHOW_LIMIT {
+        effects.reply(origin, Response::refused(RefusalReason::Overloaded));
+    } else {
+        reader.read(Purpose::Show(origin), from, until.min(log.start()), effects);
+    }
+}
+
+pub(super) fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &LogWindow, effects: &mut Effects) {
+    let page = LogPage { from, entries, chosen: log.chosen() };
+    effects.reply(origin, Response::Operator(OperatorAnswer::Log(page)));
 }
 
 /// Since when old values are retained, by the live state or, since `in_snapshot`, by the last snapshot.

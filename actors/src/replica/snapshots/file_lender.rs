@@ -49,6 +49,7 @@ struct PendingRead {
 enum ReadOutcome {
     Piece(FilePiece),
     Intact,
+    /// The file with this number, which the peer suspects, is damaged here, too.
     Damaged(u64),
 }
 
@@ -57,7 +58,8 @@ pub(super) fn release(files: Option<Arc<LendableFiles>>, effects: &mut Effects) 
     if files.is_some() {
         let files = Mutex::new(files);
         let free = move || *files.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        effects.push(Effect::RunTask(StorageTask::scan(TaskPriority::Scan, free).0));
+        let (task, _result) = StorageTask::scan(TaskPriority::Scan, free);
+        effects.push(Effect::RunTask(task));
     }
 }
 
@@ -78,7 +80,8 @@ impl FileLender {
         let Loan { files, last_request } =
             self.loans.entry(node).or_insert_with(|| Loan { files: current.clone(), last_request: Time(0) });
         *last_request = cx.common.now;
-        if fetch.file.is_none() && fetch.offset == 0 && !Arc::ptr_eq(files, current) {
+        let starts_new_list = fetch.file.is_none() && fetch.offset == 0;
+        if starts_new_list && !Arc::ptr_eq(files, current) {
             release(Some(std::mem::replace(files, current.clone())), cx.effects);
         }
         let files = files.clone();

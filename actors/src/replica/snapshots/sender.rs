@@ -94,7 +94,7 @@ impl SnapshotSender {
 
     /// The version of the snapshot. It differs between replicas, and between the processes of one.
     fn version(&self, common: &Common) -> u64 {
-        common.config.seed.wrapping_add(self.rewrites)
+        common.config.process_nonce().wrapping_add(self.rewrites)
     }
 
     /// Returns an offer of the snapshot at `slot`, whose download needs `size` bytes of disk.
