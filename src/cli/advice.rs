@@ -67,14 +67,14 @@ fn message(error: &Error) -> String {
     let advice = match error {
         Error::NoGroupLeft => return "--without leaves no group for the shards".to_owned(),
         Error::DiskNeeded { .. } => ". First bring back the other replicas; `drachma status` shows them",
-        Error::DiskNotAdmitted { node, end: ReplaceDiskResult::Down, .. } => {
+        Error::DiskNotAdmitted { node, result: ReplaceDiskResult::Down, .. } => {
             &format!(". On its machine, start `drachma node --id {node}` with an empty directory; then try again")
         }
-        Error::DiskNotAdmitted { end: ReplaceDiskResult::NoQuorum, .. } => "; `drachma status` shows them",
-        Error::DiskNotAdmitted { end: ReplaceDiskResult::Busy, .. } => {
+        Error::DiskNotAdmitted { result: ReplaceDiskResult::NoQuorum, .. } => "; `drachma status` shows them",
+        Error::DiskNotAdmitted { result: ReplaceDiskResult::Busy, .. } => {
             "; try again when `drachma group member list` shows no change"
         }
-        Error::HandoverFailed { end, .. } => match end {
+        Error::HandoverFailed { result, .. } => match result {
             LeaderHandoverResult::Down => ". `drachma status` shows its state",
             LeaderHandoverResult::Lagging => ". Try again when `drachma status` shows that it has caught up",
             LeaderHandoverResult::NotTaken | LeaderHandoverResult::Busy => ". Try again",

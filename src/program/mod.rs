@@ -85,7 +85,7 @@ pub(crate) enum Command {
     Kv(kv::KeyCommand),
     /// Show every replica: role, log positions and health
     Status(status::StatusArgs),
-    /// Show each group's leader, or transfer leadership
+    /// Show each group's leader, or hand over leadership
     Leader(leader::LeaderArgs),
     /// Compare keys and changed balances across replicas
     Db(db::DbArgs),

@@ -69,7 +69,7 @@ fn a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request
         cluster.local.stop(&[leader]).unwrap();
         stopped.push(leader);
         let log = std::fs::read_to_string(cluster.local.data().join(format!("{leader}.log"))).unwrap();
-        assert!(log.contains("leader_handed_over"), "{leader} stopped without a leader transfer:\n{log}");
+        assert!(log.contains("leader_handed_over"), "{leader} stopped without a leader handover:\n{log}");
         let next = cluster.await_leader(group, Some(leader));
         println!("{group}: {leader} was stopped, {next} leads");
     }

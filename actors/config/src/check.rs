@@ -462,7 +462,7 @@ fn log(source: &ConfigSource<'_>, raw: &raw::Log) -> Result<LogSettings, Setting
     let level = raw.level.as_ref().map_or("info", |level| level.get_ref()).to_owned();
     if let Err(error) = LogSettings::filter(&level) {
         let at = raw.level.as_ref().map_or(0..0, Spanned::span);
-        let allowed = "error, warn, info, debug, trace, off or a filter such as `info,drachma_actors=debug`";
+        let allowed = "error, warn, info, debug, trace, off or a filter such as `info,drachma_node=debug`";
         return Err(source.error(at, format!("level must be {allowed}, got `{level}` ({error})")));
     }
     let json = match raw.format.as_ref().map(|format| (format.get_ref().as_str(), format.span())) {

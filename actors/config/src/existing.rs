@@ -68,19 +68,19 @@ impl Settings {
     fn ignored_settings_warning(&self, written: &str, location: &str) -> Option<String> {
         // A configuration may list any of the cluster's nodes, for their addresses.
         let is_known = |line: &&str| self.current_map.nodes.iter().any(|fact| *line == format!("node {}", fact.node));
-        // The default nodes of the placement group change with those, and with zones.
+        // The default nodes of the placement group depend on the listed nodes, and on their zones.
         // [restore] may be left out once the cluster exists.
         let is_optional =
             |line: &str| line.starts_with(shape::PLACEMENT_GROUP) || line.starts_with(super::restore::RESTORED);
         let is_compared = |line: &&str| !is_known(line) && !is_optional(line);
         let rest = |shape: &str| shape.lines().filter(is_compared).collect::<Vec<_>>().join("\n");
         let difference = |settings: &Settings| shape::difference(&rest(&settings.shape()), &rest(written));
-        let then = difference(self);
-        let now = difference(&self.as_current());
-        (!then.is_empty() && !now.is_empty()).then(|| {
+        let from_initial = difference(self);
+        let from_current = difference(&self.as_current());
+        (!from_initial.is_empty() && !from_current.is_empty()).then(|| {
             format!(
                 "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [http], [chaos] and some [limits] can change after \
-                 the cluster was created. {location} has other settings, which stay in force (- in force, + ignored):\n{now}"
+                 the cluster was created. {location} has other settings, which stay in force (- in force, + ignored):\n{from_current}"
             )
         })
     }
@@ -211,8 +211,8 @@ impl Settings {
         let nodes = self.nodes.iter().map(|node| (node.id, node.address.clone()));
         let initial_map = ClusterMap::bootstrap(nodes, groups.chain(placement));
         let zones = self.current_map.present_nodes().filter_map(|fact| Some((fact.node, fact.zone.clone()?))).collect();
-        let mut map = self.map.clone();
-        map.learn(self.current_map.owners.iter().copied());
-        Settings { initial_map, map, zones, listed: self.nodes.clone(), ..self.clone() }
+        let mut shards = self.map.clone();
+        shards.learn(self.current_map.owners.iter().copied());
+        Settings { initial_map, map: shards, zones, listed: self.nodes.clone(), ..self.clone() }
     }
 }

@@ -1,7 +1,8 @@
 //! The decisions of `drachma cluster init`.
 //!
 //! The *record* is the cluster id that `init` has stored. A node's *shape* is the part of its configuration that never
-//! changes once the cluster exists.
+//! changes once the cluster exists. A founder is *bound* once its disk stores the [`ClusterSpec`] of the cluster that
+//! it is to create; it remains empty until it is ordered to create it.
 
 use std::collections::BTreeMap;
 
@@ -115,7 +116,7 @@ impl Init {
         if let Some(cluster) = existing {
             // A founder whose configuration was edited since it was bound takes the right one from its peers instead.
             empty.retain(|founder| founder.binding.spec_of(cluster).is_some_and(|bound| bound.shape == founder.shape));
-            return Ok(if empty.is_empty() { InitStep::Done(cluster) } else { InitStep::Send(orders(&empty, None)) });
+            return Ok(if empty.is_empty() { InitStep::Done(cluster) } else { InitStep::Send(create_orders(&empty)) });
         }
 
         if let Some(other) = empty.iter().find(|founder| founder.shape != self.shape) {
@@ -152,17 +153,22 @@ impl Init {
         let Some(spec) = founders[0].binding.spec_of(cluster) else {
             let restored = self.restored.iter().flat_map(ClusterMap::data_groups).map(|fact| fact.group).collect();
             let spec = ClusterSpec { cluster, shape: self.shape.clone(), users: self.users.clone(), restored };
-            return Ok(InitStep::Send(orders(&founders[..1], Some(&spec))));
+            return Ok(InitStep::Send(bind_orders(&founders[..1], &spec)));
         };
         let mut unbound = founders.clone();
         unbound.retain(|founder| founder.binding.spec.as_ref() != Some(spec));
         if unbound.is_empty() {
-            return Ok(InitStep::Create(spec.clone(), orders(&founders, None)));
+            return Ok(InitStep::Create(spec.clone(), create_orders(&founders)));
         }
-        Ok(InitStep::Send(orders(&unbound, Some(spec))))
+        Ok(InitStep::Send(bind_orders(&unbound, spec)))
     }
 }
 
-fn orders(founders: &[&EmptyNode], bind: Option<&ClusterSpec>) -> Vec<InitOrder> {
-    founders.iter().map(|founder| InitOrder { seen: (*founder).clone(), bind: bind.cloned() }).collect()
+fn bind_orders(founders: &[&EmptyNode], spec: &ClusterSpec) -> Vec<InitOrder> {
+    founders.iter().map(|founder| InitOrder { seen: (*founder).clone(), bind: Some(spec.clone()) }).collect()
+}
+
+/// Orders each founder to create the cluster to which it is bound.
+fn create_orders(founders: &[&EmptyNode]) -> Vec<InitOrder> {
+    founders.iter().map(|founder| InitOrder { seen: (*founder).clone(), bind: None }).collect()
 }

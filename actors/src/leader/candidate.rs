@@ -519,7 +519,7 @@ impl Candidate {
         let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
         let is_old = is_reused || (has_quorum && old_copies.contains(&common.config.node));
         let has_won = (all_promised || has_quorum) && !waits && !is_old;
-        if planted!(Bug::TransferWithoutPhaseOne => !has_won && !self.is_appointed, else !has_won) {
+        if planted!(Bug::HandoverWithoutPhaseOne => !has_won && !self.is_appointed, else !has_won) {
             return None;
         }
         let old_copies = if has_quorum { old_copies } else { BTreeSet::new() };

@@ -309,7 +309,7 @@ impl Leader {
             PaxosMessage::StartElection(message) => {
                 let follows = matches!(state, LeaderState::Following { .. } | LeaderState::PreVote(_));
                 let next = cx.on_start_election(node, &message, follows);
-                planted!(Bug::TransferWithoutPhaseOne => self.enter_as_appointed(next, effects), else next)
+                planted!(Bug::HandoverWithoutPhaseOne => self.enter_as_appointed(next, effects), else next)
             }
             PaxosMessage::Promise(promise) => self.on_promise(node, promise.into_inner(), effects),
             PaxosMessage::Refused(refused) => self.on_refused(node, &refused, effects),

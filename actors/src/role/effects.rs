@@ -115,6 +115,7 @@ impl Effects {
         self.queue.push_back(Effect::Trace(Trace::Event { event, detail: detail(), notable: false }));
     }
 
+    /// Reports that a timer has fired. This only traces; it schedules nothing.
     pub fn timer(&mut self, timer: Timer) {
         self.queue.push_back(Effect::Trace(Trace::Timer(timer)));
     }

@@ -92,9 +92,9 @@ impl FreeSpace {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MemoryState {
-    /// Whether it uses four fifths of its budget.
+    /// Whether the node uses four fifths of its memory budget.
     pub is_low: bool,
-    /// Whether it has all but used up its budget.
+    /// Whether the node has all but used up that budget.
     pub is_full: bool,
     /// The bytes of a group's history that may wait behind a flush before applying waits, too.
     pub backlog: u64,

@@ -114,7 +114,8 @@ impl Context<'_> {
         self.find_missing_locations();
     }
 
-    /// A witness, or a replica that lags, asks its own group. Relays are only for other groups.
+    /// Sends a message directly within this group, and to another group on the working path, which may use a relay. The
+    /// first case arises because a witness, or a replica that lags, asks its own group.
     fn send_location_message(&mut self, to: Address, message: TxnMessage) {
         if to.group == self.shared.me.group { self.effects.send_txn(to, message) } else { self.send_to(to, message) }
     }

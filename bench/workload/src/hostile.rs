@@ -17,22 +17,22 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::{Encode, encode_array_len};
 
-/// The ledger of all its accounts and transfers.
+/// The ledger of all the client's accounts and transfers.
 pub const LEDGER: u32 = u32::MAX;
 
 /// An average Gregorian year, in microseconds.
 const YEAR: u64 = 31_556_952_000_000;
 /// The shortest timeout that no run outlasts.
 pub const CENTURY: Span = Span(100 * YEAR);
-/// Its longest timeout that still ends within the calendar.
+/// The longest timeout that the client uses; it still ends within the calendar.
 const LONGEST_TIMEOUT: Span = Span(7_800 * YEAR);
 /// The timeout of the holds whose expiry ids the client steals.
 const SHORT_TIMEOUT: Span = Span::from_millis(300);
 /// The first microsecond of the year 10000.
 const YEAR_10000: Date = Date(253_402_300_800_000_000);
 
-/// The rule of each account.
-const RULES: [Flags; 9] = [
+/// The flags of each account, by index.
+const ACCOUNT_FLAGS: [Flags; 9] = [
     Flags::NONE,
     Flags::HISTORY,
     Flags::NONE,
@@ -67,12 +67,16 @@ pub fn definition() -> LedgerDefinition {
     }
 }
 
-pub fn accounts() -> [(NewAccount, AccountName); RULES.len()] {
+pub fn accounts() -> [(NewAccount, AccountName); ACCOUNT_FLAGS.len()] {
     std::array::from_fn(|index| {
         let width = if index == 0 { MAX_NAME_LENGTH } else { 1 };
         let name: AccountName = format!("{index:@<width$}").parse().expect("a valid name");
-        let plain =
-            NewAccount { id: name.account(LEDGER), ledger: LEDGER, flags: RULES[index], ..NewAccount::default() };
+        let plain = NewAccount {
+            id: name.account(LEDGER),
+            ledger: LEDGER,
+            flags: ACCOUNT_FLAGS[index],
+            ..NewAccount::default()
+        };
         let code = u16::MAX;
         let user_data_128 = u128::MAX;
         let user_data_64 = u64::MAX;
@@ -113,7 +117,7 @@ pub fn excess(txn: TxnId, operations: &[Operation]) -> Option<&'static str> {
 /// Draws requests. All its choices come from one function, so a fuzzer can make them.
 pub struct Hostile<'a> {
     map: &'a ShardMap,
-    accounts: [(NewAccount, AccountName); RULES.len()],
+    accounts: [(NewAccount, AccountName); ACCOUNT_FLAGS.len()],
     last_id: u128,
     below: &'a mut dyn FnMut(u64) -> u64,
 }
@@ -257,7 +261,7 @@ impl<'a> Hostile<'a> {
 
     /// Two different accounts, from the one with this index on.
     fn pair(&mut self, from: usize) -> [AccountId; 2] {
-        let count = RULES.len() - from;
+        let count = ACCOUNT_FLAGS.len() - from;
         let debit = self.below(count);
         let credit = (debit + 1 + self.below(count - 1)) % count;
         [debit, credit].map(|index| self.accounts[from + index].0.id)
@@ -297,7 +301,7 @@ impl<'a> Hostile<'a> {
     /// A new name: short, of the maximum length, or with a home.
     fn name(&mut self) -> TxnName {
         let TransferId(id) = self.id();
-        let home = 1 + self.below(RULES.len() - 1);
+        let home = 1 + self.below(ACCOUNT_FLAGS.len() - 1);
         let name = match self.below(3) {
             0 => format!("{id:x}"),
             1 => format!("{id:=<MAX_NAME_LENGTH$x}"),

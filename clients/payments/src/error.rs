@@ -11,8 +11,8 @@ use crate::view::Receipt;
 pub enum Error {
     /// Final: the payment had no effect. That is recorded under its name, so another attempt needs a new name.
     Rejected(Box<Receipt>),
-    /// Final for this request: the name has the record of another one, which is shown if the user may see it. Money may
-    /// have moved under the name, so find out why before you take a new one.
+    /// Final for this request: a different request has already used its name. Contains that request's receipt, if the
+    /// user may see it. Money may have moved under the name, so find out what happened before you retry with a new one.
     Conflict(Option<Box<Receipt>>),
     /// Not final: this call had no effect, and left the name free. An earlier call may have committed.
     Refused(Refusal),

@@ -231,7 +231,7 @@ enum ReportStage {
     ClosingBefore(Date),
     /// The postings between a date with totals and one without.
     Between { known: Date, wanted: Date },
-    /// The closing date, which [`Bug::ClosingReadLast`] reads after these sums.
+    /// The closing date, which `Bug::ClosingReadLast` reads after these sums.
     Summed { lines: Lines, has_ended: bool },
 }
 

@@ -92,21 +92,22 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
 /// Marks the paying accounts of forced transfers. Forcing exempts the whole account from its limits, so the payment
 /// must have no unforced transfer from it. A capture is allowed, because its money was reserved before.
 fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Result<(), Error> {
-    let (derived, own) = steps.split_at(steps.len() - payment.transfers.len());
+    // The steps of a capture or a reversal come first, then one for each of the payment's transfers.
+    let (action_steps, transfer_steps) = steps.split_at(steps.len() - payment.transfers.len());
     // The amounts of a full reversal are not known yet.
     let is_full_reversal = matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. });
-    let mut payers = BTreeMap::new();
+    let mut is_forced_by_payer = BTreeMap::new();
     let mut forced = Vec::new();
-    for step in derived.iter().filter(|step| is_full_reversal || step.amount > 0) {
+    for step in action_steps.iter().filter(|step| is_full_reversal || step.amount > 0) {
         if payment.force {
             forced.push(step);
         }
         if payment.force || step.effect == Effect::Reversed {
-            payers.insert(step.from.id, payment.force);
+            is_forced_by_payer.insert(step.from.id, payment.force);
         }
     }
-    for (index, (leg, step)) in payment.transfers.iter().zip(own).enumerate() {
-        if *payers.entry(step.from.id).or_insert(leg.force) != leg.force {
+    for (index, (leg, step)) in payment.transfers.iter().zip(transfer_steps).enumerate() {
+        if *is_forced_by_payer.entry(step.from.id).or_insert(leg.force) != leg.force {
             let detail = format!("force all transfers from {} or none, including captured and reversed ones", leg.from);
             return Err(invalid(format_args!("/transfers/{index}/force"), detail));
         }

@@ -24,7 +24,7 @@
 //! | 20..28 | sequence number, from 1, over all groups |
 //! | 28..36 | the sequence number up to which everything was synced when this record was written |
 //! | 36..38, 38, 39 | group; version of the format; [kind](segment::RecordKind) |
-//! | 40.. | the body, usually a [`record::WalRecord`] of the group |
+//! | 40.. | the body, usually a [`WalRecord`](drachma_protocol::log::record::WalRecord) of the group |
 //!
 //! # Invariants
 //!
@@ -76,9 +76,8 @@
 //! file that is newer than the log. After damage, the log continues in a new segment, whose number was never used
 //! before. Only writes after the last summary can still vanish without a trace.
 //!
-//! [`segment`] encodes headers and records, [`state`] interprets records, [`entry`] reads the head of an entry,
-//! [`index`] finds entries, [`writer`] appends, [`recover`] reads back, [`promise`] keeps the second copy of promises,
-//! [`erasure`] the age of entries.
+//! [`segment`] encodes headers and records, [`state`] interprets records, [`index`] finds entries, [`writer`] appends,
+//! [`recover`] reads back, [`promise`] keeps the second copy of promises, and [`erasure`] the age of entries.
 //! [`store`] combines them over a [`device`], and alone decides what is written and synced when.
 
 pub mod device;

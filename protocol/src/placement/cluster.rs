@@ -7,7 +7,7 @@
 //!
 //! A node creates and deletes replicas only because its map says so ([`ClusterMap::reconcile_actions`]), after the map
 //! is on its disk. So a map never falls behind what its node has done, and a crash at any step only repeats the step.
-//! [`trust`](drachma_protocol::placement::trust) decides which facts of its peers get into that map.
+//! [`trust`](super::trust) decides which facts of its peers get into that map.
 
 use super::access::AccessVersion;
 use super::layout::SHARDS_LIMIT;

@@ -524,7 +524,7 @@ fn responses() -> Vec<Value> {
         ),
         ("keys and accounts of a group", Response::Queried(QueryDone { slot: Slot(1234), found: Some(found()) })),
         ("something is in doubt", Response::Queried(QueryDone { slot: Slot(1234), found: None })),
-        ("the leader transfer is done", Response::Operator(OperatorAnswer::LeaderHandover(moved))),
+        ("the leader handover is done", Response::Operator(OperatorAnswer::LeaderHandover(moved))),
         ("the new disk is admitted", Response::Operator(OperatorAnswer::ReplaceDisk(admitted))),
         ("the leader's own disk has it", written(WriteResult::Accepted(Nothing {}), 0)),
         (

@@ -93,8 +93,8 @@ pub enum Error {
     /// The node's disk must not be replaced, because its group may need it.
     #[error("{group} has no working majority, so {node} may have its only intact copy: nothing was changed")]
     DiskNeeded { node: NodeId, group: GroupId },
-    #[error("{}", disk_refusal(*.node, *.group, *.end))]
-    DiskNotAdmitted { node: NodeId, group: GroupId, end: ReplaceDiskResult },
+    #[error("{}", disk_refusal(*.node, *.group, *.result))]
+    DiskNotAdmitted { node: NodeId, group: GroupId, result: ReplaceDiskResult },
 
     #[error("{node} has a replica of {group}")]
     NodeInUse { node: NodeId, group: GroupId },
@@ -194,8 +194,8 @@ pub enum Error {
     )]
     NeverLeads { node: NodeId, group: GroupId, role: Role },
     /// `leader` leads the group instead of `node`.
-    #[error("{}", handover_refusal(*.node, *.group, *.leader, *.end))]
-    HandoverFailed { node: NodeId, group: GroupId, leader: NodeId, end: LeaderHandoverResult },
+    #[error("{}", handover_refusal(*.node, *.group, *.leader, *.result))]
+    HandoverFailed { node: NodeId, group: GroupId, leader: NodeId, result: LeaderHandoverResult },
     /// The new leader has not begun to serve within the timeout.
     #[error("{node} was elected leader of {group}, but does not serve yet")]
     LeaderNotServing { node: NodeId, group: GroupId },
@@ -259,7 +259,7 @@ impl Error {
             | Error::GroupIdReserved { .. }
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
-            | Error::HandoverFailed { end: LeaderHandoverResult::NotMember, .. } => ErrorKind::Invalid,
+            | Error::HandoverFailed { result: LeaderHandoverResult::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
             | Error::NoClaim { .. }
             | Error::MovesLost { .. }
@@ -319,8 +319,8 @@ impl Error {
     }
 }
 
-fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskResult) -> String {
-    match end {
+fn disk_refusal(node: NodeId, group: GroupId, result: ReplaceDiskResult) -> String {
+    match result {
         ReplaceDiskResult::Admitted | ReplaceDiskResult::Already => format!("{node} is a member of {group}"),
         ReplaceDiskResult::NotMember => format!("{node} has no replica of {group}"),
         ReplaceDiskResult::Down => format!("{group} cannot reach {node}"),
@@ -329,9 +329,9 @@ fn disk_refusal(node: NodeId, group: GroupId, end: ReplaceDiskResult) -> String 
     }
 }
 
-fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderHandoverResult) -> String {
+fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, result: LeaderHandoverResult) -> String {
     let leads = format!("{leader} leads {group}");
-    match end {
+    match result {
         LeaderHandoverResult::Moved | LeaderHandoverResult::Already => {
             format!("{leads}: it was elected in the meantime")
         }
@@ -339,6 +339,6 @@ fn handover_refusal(node: NodeId, group: GroupId, leader: NodeId, end: LeaderHan
         LeaderHandoverResult::Down => format!("{node} is unreachable or does not vote; {leads}"),
         LeaderHandoverResult::Lagging => format!("{node} is too far behind in the log; {leads}"),
         LeaderHandoverResult::NotTaken => format!("{node} did not take over in time; {leads}"),
-        LeaderHandoverResult::Busy => format!("another leader transfer of {group} is in progress; {leads}"),
+        LeaderHandoverResult::Busy => format!("another leader handover of {group} is in progress; {leads}"),
     }
 }

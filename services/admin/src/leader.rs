@@ -31,7 +31,7 @@ pub async fn hand_over(admin: &Admin, group: GroupId, node: NodeId) -> Result<Co
     let deadline = Instant::now() + admin.timeout;
     let (from, LeaderHandoverDone { leader, end, ballot, .. }) = request_handover(admin, group, node, deadline).await?;
     if leader != node || !matches!(end, LeaderHandoverResult::Moved | LeaderHandoverResult::Already) {
-        return Err(Error::HandoverFailed { node, group, leader, end });
+        return Err(Error::HandoverFailed { node, group, leader, result: end });
     }
     loop {
         let answer = admin.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await;

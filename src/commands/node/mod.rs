@@ -30,7 +30,7 @@ pub(crate) enum NodeCommand {
     Start(TargetArgs),
     /// Shut nodes of a local cluster down gracefully (SIGTERM)
     #[command(
-        after_help = "Each node transfers its leaderships first. Unless you stop the whole cluster, every group must \
+        after_help = "Each node hands over its leaderships first. Unless you stop the whole cluster, every group must \
                       keep its majority."
     )]
     Stop(processes::StopArgs),

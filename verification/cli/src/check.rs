@@ -26,7 +26,7 @@ pub(crate) struct CheckArgs {
     /// Number of elections after the first; with several groups, failures of leaders
     #[arg(long, value_name = "N")]
     pub elections: Option<u8>,
-    /// Number of leader transfers (only `paxos`)
+    /// Number of leader handovers (only `paxos`)
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub moves: Option<u8>,
     /// Number of orders to start, pause or cancel a move (only `move`) [default: 1]
@@ -241,7 +241,7 @@ fn bounds(name: ModelName, options: &Options) -> String {
         }
         ModelName::Members => format!("{} voters exchanged", options.exchanged),
         ModelName::Commit => format!("{retries} retries"),
-        ModelName::Paxos => format!("{moves} leader transfers"),
+        ModelName::Paxos => format!("{moves} leader handovers"),
     };
     format!(
         "{}: {commands} commands, {elections} elections, {orders}, {crashes} crashes, {doubts} of them \

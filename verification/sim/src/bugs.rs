@@ -126,8 +126,8 @@ bugs! {
     LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";
-    TransferWithoutPhaseOne = "transfer-without-phase-one", Safety:
-        "The target of a leadership transfer leads at once, with the log that it has.";
+    HandoverWithoutPhaseOne = "handover-without-phase-one", Safety:
+        "The target of a leader handover leads at once, with the log that it has.";
     ReadWhileHandingOver = "read-while-handing-over", Safety:
         "A leader that hands over proposes nothing, and so serves reads without a quorum round.";
     TransferWithoutEnd = "transfer-without-end", Liveness:

@@ -361,7 +361,7 @@ impl CoverageKind {
             CoverageKind::Command => "commands of clients",
             CoverageKind::Response => "answers",
             CoverageKind::Refusal => "refusals",
-            CoverageKind::LeaderHandover => "ends of leader transfers",
+            CoverageKind::LeaderHandover => "ends of leader handovers",
             CoverageKind::Admission => "ends of admissions",
             CoverageKind::Order => "results of orders to move",
             CoverageKind::MoveCommand => "commands of moves",

@@ -259,7 +259,7 @@ damage-in=PLACE+PLACE damage-by=MANNER+MANNER destroy=N (1 to destroy every copy
 last-copy=N (1 to leave only a copy of an entry that is not known to be chosen) \
 scrub=N (microseconds in which a scrubber reads everything) pages=N (in a file of rows; a power of two) \
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
-moves=N (microseconds between two leader transfers; 0 for none) \
+moves=N (microseconds between two leader handovers; 0 for none) \
 audits=N (microseconds between two questions about cuts; 0 for none) \
 books=N (microseconds between two turns of a reader of reports, lists and events; 0 for none) \
 stream=N (microseconds between two turns of a reader of the change stream, which writes a backup; 0 for none) \

@@ -213,7 +213,8 @@ impl Monitor {
     /// Tells the HTTP API and the waiting probes whether the node can serve clients.
     fn publish_readiness(&mut self, map: &ClusterMap, health: &NodeHealth, views: &BTreeMap<GroupId, GroupView>) {
         let NodeEnvironment { identity, security, .. } = &self.node;
-        let is_cut_off = metrics::is_cut_off(identity.node, map, &health.links, &self.problems.lasting());
+        let peers: Vec<_> = health.links.iter().map(|(peer, _is_up)| *peer).collect();
+        let is_cut_off = metrics::is_cut_off(identity.node, map, &peers, &self.problems.lasting());
         let refuses_users =
             security.as_ref().is_some_and(|security| !security.admits_users() || self.map_sync.is_access_outdated());
         self.is_cut_off.store(is_cut_off || (refuses_users && health.access_lag.is_some()), Ordering::Relaxed);

@@ -10,8 +10,8 @@ use drachma_protocol::model::{Outcome, Reason, TransferResult};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OutcomeCounters {
     committed: u64,
-    rejections: u64,
-    rejected: BTreeMap<Reason, u64>,
+    rejected_total: u64,
+    rejected_by_reason: BTreeMap<Reason, u64>,
     others: BTreeMap<&'static str, u64>,
     refused: BTreeMap<RefusalReason, u64>,
 }
@@ -33,8 +33,8 @@ pub(crate) struct OutcomeCount {
 impl OutcomeCounters {
     /// Counts a response to a request with `count` transfers or transactions.
     pub(crate) fn record(&mut self, count: u32, response: &Response) -> Tally {
-        let committed = self.committed;
-        let rejections = self.rejections;
+        let committed_before = self.committed;
+        let rejected_before = self.rejected_total;
         match response {
             Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
                 self.record_batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
@@ -50,7 +50,7 @@ impl OutcomeCounters {
             Response::Refused(refused) => *self.refused.entry(refused.why).or_default() += 1,
             _ => {}
         }
-        Tally { committed: self.committed - committed, rejected: self.rejections - rejections }
+        Tally { committed: self.committed - committed_before, rejected: self.rejected_total - rejected_before }
     }
 
     // A response omits those that have simply committed.
@@ -64,10 +64,14 @@ impl OutcomeCounters {
     fn record_one(&mut self, result: TransferResult, replayed: bool) {
         let name = match result {
             _ if replayed => "replayed",
-            TransferResult::Done(Outcome::Committed) => return self.committed += 1,
+            TransferResult::Done(Outcome::Committed) => {
+                self.committed += 1;
+                return;
+            }
             TransferResult::Done(Outcome::Rejected(reason)) => {
-                self.rejections += 1;
-                return *self.rejected.entry(reason).or_default() += 1;
+                self.rejected_total += 1;
+                *self.rejected_by_reason.entry(reason).or_default() += 1;
+                return;
             }
             TransferResult::Waiting => return, // A late response follows.
             TransferResult::Retry => "retry",
@@ -81,7 +85,7 @@ impl OutcomeCounters {
 
     pub(crate) fn results(&self) -> Vec<OutcomeCount> {
         let row = |outcome, reason, count| OutcomeCount { outcome, reason, count };
-        let rejected = self.rejected.iter().map(|(reason, count)| row("rejected", Some(*reason), *count));
+        let rejected = self.rejected_by_reason.iter().map(|(reason, count)| row("rejected", Some(*reason), *count));
         let others = self.others.iter().map(|(name, count)| row(name, None, *count));
         [row("committed", None, self.committed)].into_iter().chain(rejected).chain(others).collect()
     }

@@ -614,7 +614,7 @@ impl Leading {
             ("commands waiting", self.commands.len().to_string()),
         ];
         if self.handovers.is_open() {
-            summary.push(("leader transfer", "under way".to_owned()));
+            summary.push(("leader handover", "under way".to_owned()));
         }
         summary
     }

@@ -55,7 +55,7 @@
 //! - `position NODE [everywhere]`: a client requests the position of the group's log
 //! - `look NODE ACCOUNT SLOT`, `look NODE ACCOUNT any`: a client reads from that replica: once it has applied so much,
 //!   or at once
-//! - `move NODE [NODE]`: an operator requests the first node to transfer leadership to the second, or to any other
+//! - `move NODE [NODE]`: an operator requests the first node to hand over leadership to the second, or to any other
 //! - `replace-disk NODE NODE`: an operator tells the first node that the disk of the second was replaced
 //! - `snapshots BYTES`: replicas take a snapshot after this many bytes of entries; second line
 //! - `damage`: damages the next piece of a snapshot that is delivered

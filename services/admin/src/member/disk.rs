@@ -90,7 +90,7 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
             match admin.client.operator(leader, group, call, left).await {
                 Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => return Ok(done),
                 Ok(OperatorAnswer::ReplaceDisk(done)) => {
-                    last_error = Error::DiskNotAdmitted { node, group, end: done.end };
+                    last_error = Error::DiskNotAdmitted { node, group, result: done.end };
                     let same = unheard.filter(|(before, _)| *before == leader);
                     unheard = (done.end == ReplaceDiskResult::Down).then(|| same.unwrap_or((leader, Instant::now())));
                     if unheard.is_some_and(|(_, since)| since.elapsed() >= CONTACT_TIMEOUT) {

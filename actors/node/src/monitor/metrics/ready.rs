@@ -35,34 +35,34 @@ pub(crate) fn check(
     let groups = map.data_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
     let groups: Vec<GroupId> = groups.map(|fact| fact.group).collect();
     let is_lost = |peer: NodeId| problems.iter().any(|problem| problem.peer == Some(peer));
-    let is_cut_off = groups.is_empty() && neighbours(map, node).into_iter().all(is_lost);
+    let is_isolated_spare = groups.is_empty() && neighbours(map, node).into_iter().all(is_lost);
     let of_groups = groups.iter().filter_map(|group| match reason(views.get(group).unwrap_or(&unknown)) {
         Some(reason) => Some(format!("{group} {reason}")),
         None => failure(Some(*group)).map(|text| format!("{group}: {text}")),
     });
-    let of_node = failure(None).or_else(|| is_cut_off.then(|| "no other node is reachable".to_owned()));
+    let of_node = failure(None).or_else(|| is_isolated_spare.then(|| "no other node is reachable".to_owned()));
     let reasons: String = of_node.into_iter().chain(of_groups).map(|reason| format!("not ready: {reason}\n")).collect();
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
 /// Whether the node reaches no data group's majority, so that it can serve no request. `problems` must only contain
-/// lasting ones. In a large cluster the node has no `links` to most groups, and decides by those to which it has.
-pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, links: &[(NodeId, bool)], problems: &[Problem]) -> bool {
+/// lasting ones. In a large cluster the node has links only to some `peers`, and decides by their groups.
+pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, peers: &[NodeId], problems: &[Problem]) -> bool {
     let is_lost =
         |peer: NodeId| problems.iter().any(|problem| problem.kind == "link_down" && problem.peer == Some(peer));
-    let is_reached = |peer: NodeId| peer == node || (!is_lost(peer) && links.iter().any(|(to, _)| *to == peer));
+    let is_reached = |peer: NodeId| peer == node || (!is_lost(peer) && peers.contains(&peer));
     let has_majority = |fact: &GroupFact, counts: &dyn Fn(NodeId) -> bool| {
         Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
     };
-    let is_out = |fact: &GroupFact| {
+    let is_unavailable = |fact: &GroupFact| {
         let lacks_leader = |problem: &Problem| {
             problem.group == Some(fact.group) && matches!(&*problem.kind, "no_leader" | "no_quorum")
         };
         problems.iter().any(lacks_leader) || !has_majority(fact, &|voter| !is_lost(voter))
     };
-    let is_alone = !links.is_empty() && links.iter().all(|(peer, _)| is_lost(*peer));
-    (is_alone || map.data_groups().any(is_out))
-        && !map.data_groups().any(|fact| !is_out(fact) && has_majority(fact, &is_reached))
+    let is_alone = !peers.is_empty() && peers.iter().all(|peer| is_lost(*peer));
+    (is_alone || map.data_groups().any(is_unavailable))
+        && !map.data_groups().any(|fact| !is_unavailable(fact) && has_majority(fact, &is_reached))
 }
 
 /// The reason why this node's part of a group is not ready; `None` if it is.
@@ -173,12 +173,12 @@ mod tests {
         let lost = |peer| problem("link_down", None, Some(NodeId(peer)));
         let mut map = map();
         map.groups[0].voters = [1, 2, 3].map(NodeId).to_vec();
-        let links = [1, 2, 3, 4, 5].map(|peer| (NodeId(peer), true));
-        let cut_off = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &links, problems);
+        let peers = [1, 2, 3, 4, 5].map(NodeId);
+        let cut_off = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &peers, problems);
         assert!(!cut_off(&map, 1, &[lost(2), lost(4)]) && cut_off(&map, 1, &[lost(2), lost(3)]));
         assert!(cut_off(&map, 1, &[problem("no_quorum", Some(GroupId(1)), None)]), "the links may look intact");
         assert!(cut_off(&map, 5, &[lost(2), lost(3)]), "a node without groups, in a minority");
-        assert!(is_cut_off(NodeId(5), &map, &links[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
+        assert!(is_cut_off(NodeId(5), &map, &peers[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
         map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(4)], ..map.groups[0].clone() });
         assert!(!cut_off(&map, 1, &[lost(2), lost(3)]), "it can still serve g2");
     }

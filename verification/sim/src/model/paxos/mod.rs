@@ -500,6 +500,6 @@ fn log_matching(_: &PaxosModel, state: &State) -> bool {
 impl fmt::Display for Usage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Usage { elections, moves, crashes, timers, .. } = self;
-        write!(f, "{elections} elections, {moves} leader transfers, {crashes} crashes, {timers} timers")
+        write!(f, "{elections} elections, {moves} leader handovers, {crashes} crashes, {timers} timers")
     }
 }

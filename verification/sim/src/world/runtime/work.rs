@@ -63,7 +63,10 @@ impl StepCost {
             PaxosMessage::Promise(promise) => &promise.get().entries,
             PaxosMessage::Synchronise(synchronise) => &synchronise.entries,
             PaxosMessage::ChosenEntries(chosen) => &chosen.entries,
-            PaxosMessage::Accept(accept) => return self.bytes += accept.entry.len() as u64,
+            PaxosMessage::Accept(accept) => {
+                self.bytes += accept.entry.len() as u64;
+                return;
+            }
             _ => return,
         };
         self.items += entries.len() as u64;

@@ -43,7 +43,8 @@ pub(crate) enum TargetBias {
     Anywhere,
     /// Files that a repair or garbage collection has written, and the newest ones.
     Fresh,
-    /// Rows at or beside those that this round has damaged on the previous node.
+    /// Rows at or beside those that this round has damaged on the previous node: their log, and the position
+    /// of the damaged file's first row.
     Near(HistoryLog, u64),
 }
 
@@ -104,15 +105,13 @@ impl Target {
             DamageKind::Misdirected => {
                 let other = &others[rng.below(others.len() as u64) as usize];
                 // Intact bytes at the beginning of a part are the most likely to pass.
-                let (from, to) = match rng.below(3) {
+                let (source_offset, overwritten) = match rng.below(3) {
                     0 => (other.parts[rng.below(other.parts.len() as u64) as usize].start, part),
                     1 => (part.start, part.start..within.end.min(part.start + 4096)),
                     _ => (block.start, block),
                 };
-                FaultEffect::Bytes(
-                    to.start,
-                    host.disk.written(other.location).into_iter().skip(from).take(to.len()).collect(),
-                )
+                let source = host.disk.written(other.location).into_iter().skip(source_offset);
+                FaultEffect::Bytes(overwritten.start, source.take(overwritten.len()).collect())
             }
             DamageKind::LostWrite => match host.disk.previous(self.location) {
                 Some(previous) => FaultEffect::Stale(previous.to_vec()),
@@ -198,8 +197,8 @@ impl Target {
 /// file is registered as a disk fault that changes no bytes, so that the budget counts it.
 pub(crate) fn register_new_files(nodes: &mut Nodes, bit_rot: &mut BitRot) {
     for host in nodes.iter_mut() {
-        let kept: Vec<_> = host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).collect();
-        for (number, loss) in kept {
+        let holes: Vec<_> = host.ledgers().flat_map(|(group, ledger)| label_files(host, group, ledger)).collect();
+        for (number, loss) in holes {
             bit_rot.fault_count += 1;
             let id = bit_rot.fault_count;
             let effect = FaultEffect::Bytes(0, Vec::new());
@@ -216,13 +215,13 @@ pub(crate) fn register_new_files(nodes: &mut Nodes, bit_rot: &mut BitRot) {
 fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, PossibleLoss)> {
     let files = host.disk.history();
     let slot = ledger.applied();
-    let mut kept = Vec::new();
+    let mut unrepaired = Vec::new();
     // The files are visited last to first. A new file that precedes a labelled file of the same log must be a rewrite.
     let mut labelled = Vec::new();
     for HistoryFile { log, layout } in ledger.files().layout().into_iter().rev() {
-        let FileLayout { part, number, rows, ends, .. } = layout;
+        let FileLayout { part: content_kind, number, rows, ends, .. } = layout;
         let Some(file) = files.get(number) else { continue };
-        let first = matches!(part, FileContent::Rows(_)).then_some(rows.start);
+        let first = matches!(content_kind, FileContent::Rows(_)).then_some(rows.start);
         if file.content().label.is_some() {
             if first.is_some() {
                 labelled.push(log);
@@ -230,12 +229,13 @@ fn label_files(host: &Node, group: GroupId, ledger: &Ledger) -> Vec<(u64, Possib
         } else if !ends.is_empty() {
             let is_rewritten = first.is_some() && labelled.contains(&log);
             file.content().label = Some(FileDescription { group, log, first, ends, slot, is_rewritten });
-            let holes = ledger.files().holes().into_iter().filter(|(owner, hole)| (*owner, hole.part) == (log, part));
+            let holes =
+                ledger.files().holes().into_iter().filter(|(owner, hole)| (*owner, hole.part) == (log, content_kind));
             let holes = holes.filter(|(_, hole)| !hole.rows.is_empty());
-            kept.extend(holes.map(|(_, hole)| (number, PossibleLoss::Rows(group, log, hole.rows, slot))));
+            unrepaired.extend(holes.map(|(_, hole)| (number, PossibleLoss::Rows(group, log, hole.rows, slot))));
         }
     }
-    kept
+    unrepaired
 }
 
 /// The targets at a damage site on a node. Until the node has mirrors and a log summary, it can only repair its history
