@@ -54,6 +54,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_cluster_with_the_settings_of_another_version_is_left_to_that_version() {
+        let scratch = tempfile::tempdir().unwrap();
+        std::fs::write(scratch.path().join("up.json"), r#"{"version":"0.4.0","config":"","nodes":[]}"#).unwrap();
+        std::fs::write(scratch.path().join("cluster.toml"), "[limits]\nsessions = 1\n").unwrap();
+        let Err(error) = LocalCluster::started_in(scratch.path().to_owned()) else { panic!("the settings are read") };
+        assert!(error.to_string().contains("started by Drachma 0.4.0"), "{error}");
+    }
+
+    #[test]
     fn the_data_directory_is_found_though_the_configuration_cannot_be_used() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("cluster.toml");

@@ -206,16 +206,26 @@ impl LocalCluster {
     /// # Errors
     /// If there are none.
     pub fn started_in(data: PathBuf) -> Result<LocalCluster, LocalError> {
-        if state::load(&data)?.is_none() {
-            let place = data.display();
+        let place = data.display();
+        let Some(started) = state::load(&data)? else {
             let message = format!(
                 "no cluster was started with `drachma up` in {place} (see --data). A node that was started by hand \
                  stops on Ctrl-C or SIGTERM"
             );
             return Err(LocalError::State(message));
-        }
-        let config = data.join("cluster.toml");
-        let settings = Settings::load(Some(&config)).map_err(|error| LocalError::State(error.to_string()))?;
+        };
+        let settings = match Settings::load(Some(&data.join("cluster.toml"))) {
+            Ok(settings) => settings,
+            Err(error) if started.is_of_this_version() => return Err(LocalError::State(error.to_string())),
+            // That version wrote the file and needs it unchanged, so the error's advice to edit it would be wrong.
+            Err(_) => {
+                return Err(LocalError::State(format!(
+                    "the cluster in {place} was started by Drachma {}, whose settings this version cannot read. Use \
+                     that version's `drachma`, for example to stop it. See docs/operations/upgrade.md",
+                    started.version
+                )));
+            }
+        };
         let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
         cluster.is_saved = true;
         Ok(cluster)

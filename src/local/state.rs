@@ -30,11 +30,15 @@ pub(super) struct UpState {
 }
 
 impl UpState {
+    pub(super) fn is_of_this_version(&self) -> bool {
+        self.version == VERSION
+    }
+
     /// Whether `up` was run with these settings. Another version has other keys and defaults, so its hash says nothing.
     /// Then the addresses must be the same; the data directories check the cluster's identity, and nodes start from the
     /// copy that `up` has made.
     pub(super) fn is_from(&self, settings: &Settings) -> bool {
-        if self.version == VERSION {
+        if self.is_of_this_version() {
             return self.config == fingerprint(settings);
         }
         self.addresses.iter().all(|(node, address)| settings.listed_address(NodeId(*node)) == Some(address.as_str()))
