@@ -213,7 +213,8 @@ fn check_commands(cluster: &TestCluster, journal: &[Entry]) {
     }
 }
 
-/// A ledger as version 0.3.0 defined it gets its zone once. Clients that knew it before follow, and no retry pays again.
+/// A ledger as version 0.3.0 defined it gets its zone once. Clients that knew it before follow, and no retry pays
+/// again.
 fn check_late_time_zone(cluster: &TestCluster) {
     let books = Books::new(cluster.client.clone());
     let old = LedgerDefinition { name: "AUD".parse().unwrap(), number: 36, scale: 2 };

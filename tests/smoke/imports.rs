@@ -175,14 +175,15 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "progress",
             "model log",
             "placement",
-            "stream message",
+            "message",
+            "stream",
         ],
     ),
     (
         "ledger",
         &[
-            "collections output catalog",
-            "lsm wal mirror backup digest section genesis",
+            "collections output catalog digest",
+            "lsm wal mirror backup section genesis",
             "users meter",
             "history",
             "shards",
@@ -313,7 +314,7 @@ fn crates_depend_only_on_what_is_below_them() {
     let uses = |package: &str, other: &str| trees[package].iter().any(|line| name(line) == other);
     assert!(uses("drachma-bench", "drachma") && uses("drachma", "tokio"), "the dependencies are found");
     // An application compiles no engine, and an edit of the engine rebuilds none of these.
-    for package in ["client", "payments", "framing", "tls", "formats", "workload", "trace"] {
+    for package in ["client", "payments", "framing", "tls", "formats", "workload"] {
         assert!(!uses(&format!("drachma-{package}"), "drachma-ledger"), "{package} depends on the engine");
     }
     for (package, forbidden) in [

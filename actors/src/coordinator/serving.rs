@@ -515,7 +515,7 @@ impl ServingRole for ServingCoordinator {
                 self.peers.on_leader_message(vote.group, from.node, cx);
                 self.on_vote(from, &vote, cx);
             }
-            TxnMessage::StepBatchReply(reply) => self.on_bundle_reply(from, &reply, cx),
+            TxnMessage::StepBatchReply(reply) => self.on_step_batch_reply(from, &reply, cx),
             TxnMessage::Resolved(Resolved { txn, attempt, group }) => {
                 self.peers.on_leader_message(group, from.node, cx);
                 self.decisions.on_acknowledged((txn, attempt), group, &mut self.peers, cx.now);

@@ -146,9 +146,9 @@ impl ServingCoordinator {
     }
 
     /// Handles the votes and acknowledgements that a group has batched.
-    pub(super) fn on_bundle_reply(&mut self, from: Address, reply: &StepBatchReply, cx: &mut Context<'_>) {
+    pub(super) fn on_step_batch_reply(&mut self, from: Address, reply: &StepBatchReply, cx: &mut Context<'_>) {
         if reply.count() > STEPS_LIMIT {
-            return ignore::<ServingCoordinator>("a bundle with too many steps", cx);
+            return ignore::<ServingCoordinator>("a batch with too many steps", cx);
         }
         self.peers.on_leader_message(reply.group, from.node, cx);
         for vote in reply.votes() {

@@ -1,5 +1,5 @@
-//! Applies `Close`, which permanently ends a group once no other group needs it. `actors/src/two_phase_commit/closed.rs` explains what other
-//! groups conclude from it.
+//! Applies `Close`, which permanently ends a group once no other group needs it.
+//! `actors/src/two_phase_commit/closed.rs` explains what other groups conclude from it.
 //!
 //! A closed group refuses offers and bundles. Everything else needs a shard: without one, a `Begin` is void, a
 //! `Prepare` gets no yes, and nothing waits.

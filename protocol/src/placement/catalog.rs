@@ -66,7 +66,8 @@ impl CatalogOrder {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EventAdvance {
     pub event: u64,
-    /// The [`version`](super::event::ClusterEvent::version) for which the stages were decided. They have no effect on any other version.
+    /// The [`version`](super::event::ClusterEvent::version) for which the stages were decided. They have no effect on
+    /// any other version.
     pub version: u64,
     /// The index of each step, with its stage.
     pub stages: Vec<(u32, StepStage)>,

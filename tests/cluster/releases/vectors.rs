@@ -1,4 +1,5 @@
-//! Every test vector of a release is still among today's, unless it is a message that a minor release was free to change.
+//! Every test vector of a release is still among today's, unless it is a message that a minor release was free to
+//! change.
 //!
 //! Other tests generate today's files from typed values, and compare them with the code. So a vector that is still
 //! there still means the same. The list `refused` is exempt, because a later version may give those bytes a meaning.

@@ -122,8 +122,8 @@ impl LogHandle {
             .map_err(|error| fail(&error))
     }
 
-    /// Whether the node writes mirrors and a summary. [`save_map`](NodeStorage::save_map) may make it true, which it then
-    /// stays.
+    /// Whether the node writes mirrors and a summary. [`save_map`](NodeStorage::save_map) may make it true, which it
+    /// then stays.
     pub fn has_mirrors(&self) -> bool {
         self.directory.metadata.has_mirrors()
     }

@@ -50,8 +50,8 @@ pub(super) struct StoredIdentity {
 
 /// How the identity begins in every format.
 const TITLE_PREFIX: &str = "Drachma data directory, format ";
-/// Raise its number together with the [oldest format version](drachma_protocol::format::OLDEST). Every command reads the
-/// identity first, and so refuses an earlier directory before it could take the other files for damaged.
+/// Raise its number together with the [oldest format version](drachma_protocol::format::OLDEST). Every command reads
+/// the identity first, and so refuses an earlier directory before it could take the other files for damaged.
 const TITLE: &str = "Drachma data directory, format 8. Do not edit: the checksum covers every line.";
 
 /// The format of an identity that another version has written.

@@ -158,7 +158,7 @@ pub(super) fn hand_over(group: GroupId, node: NodeId, stage: &StepStage, cx: &mu
     let OperatorAnswer::LeaderHandover(done) = cx.ask_leader(group, call)? else { return Err(no_leader(group)) };
     Ok(match done.end {
         LeaderHandoverResult::Moved | LeaderHandoverResult::Already if done.leader == node => Progress::done(),
-        LeaderHandoverResult::Busy => Progress::Unresponsive(format!("{group} is transferring its leadership")),
+        LeaderHandoverResult::Busy => Progress::Unresponsive(format!("{group} is handing over its leadership")),
         _ => Progress::refused(format!("{node} has not taken over; {} leads {group}", done.leader)),
     })
 }

@@ -1,6 +1,6 @@
-//! Queues the [calls of reports](drachma_protocol::message::report), and answers them between two entries, whether this node leads
-//! or not. All that it keeps for readers is the names of their ledgers' accounts, as long as the node has memory to
-//! spare.
+//! Queues the [calls of reports](drachma_protocol::message::report), and answers them between two entries, whether this
+//! node leads or not. All that it keeps for readers is the names of their ledgers' accounts, as long as the node has
+//! memory to spare.
 
 use std::collections::{BTreeMap, BTreeSet};
 

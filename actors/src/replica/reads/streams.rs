@@ -1,5 +1,5 @@
-//! Queues the [calls of the change stream](drachma_protocol::message::changes), and answers them between two entries, whether this
-//! node leads or not. Nothing else is kept for a reader, so one that is slow or gone costs nothing.
+//! Queues the [calls of the change stream](drachma_protocol::message::changes), and answers them between two entries,
+//! whether this node leads or not. Nothing else is kept for a reader, so one that is slow or gone costs nothing.
 
 use std::collections::VecDeque;
 

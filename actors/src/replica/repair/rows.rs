@@ -1,9 +1,9 @@
 //! Repairs the history with the rows of other replicas, and lends them its own.
 //!
 //! One damaged file is repaired at a time, first the one that an entry waits for. An *attempt* reads what is left of
-//! it, asks each full replica in turn for every chunk with a hole, and writes a [new file](drachma_ledger::lsm::repair). That
-//! needs no leader, no progress in applying, and not the thread of long merges. Holes that stay are tried again
-//! forever, with growing pauses.
+//! it, asks each full replica in turn for every chunk with a hole, and writes a [new
+//! file](drachma_ledger::lsm::repair). That needs no leader, no progress in applying, and not the thread of long
+//! merges. Holes that stay are tried again forever, with growing pauses.
 //!
 //! A chunk with gaps is only used once the entries that allow them are applied here. If a hole keeps this replica from
 //! getting there, it installs another's snapshot over its own rows, and repairs then.

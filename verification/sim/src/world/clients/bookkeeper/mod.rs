@@ -36,6 +36,8 @@ use crate::world::events::Event;
 use isolation::PendingProbes;
 use periods::{Agenda, Period};
 
+/// The index of the job that reads at random. `periods.rs` has the others.
+const READING_JOB: usize = 0;
 /// Its numbers, counted from the first after the ordinary clients: with all rights, as [`Rights::tenant`], and as a
 /// manager of another ledger.
 const OWNER: u32 = 10;
@@ -149,9 +151,9 @@ impl Bookkeeper {
         if !is_healed && rng.chance(3) {
             isolation::send(ctx, cluster, self, &mut rng);
         }
-        let known = self.jobs[0].take().filter(|job| !job.is_overdue(now, is_healed));
-        self.jobs[0] = known.or_else(|| self.draw_job(ctx, &cluster.nodes, &mut rng));
-        self.resume(ctx, cluster, &mut rng, 0);
+        let known = self.jobs[READING_JOB].take().filter(|job| !job.is_overdue(now, is_healed));
+        self.jobs[READING_JOB] = known.or_else(|| self.draw_job(ctx, &cluster.nodes, &mut rng));
+        self.resume(ctx, cluster, &mut rng, READING_JOB);
     }
 
     /// Repeats the open calls of the job with this index, or restarts it if they have timed out.
