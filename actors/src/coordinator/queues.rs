@@ -81,7 +81,7 @@ impl ServingCoordinator {
                 left -= 1;
             }
         }
-        self.queues.queues.retain(|_, queue| queue.len() > 0);
+        self.queues.queues.retain(|_, queue| !queue.is_empty());
         if left == 0 {
             cx.effects.push(Effect::Continue);
         }
