@@ -22,9 +22,7 @@ use bytes::Bytes;
 use drachma_ledger::commit::votes::{merge_refusals, refusal_verdicts};
 use drachma_protocol::ids::{Ballot, BundleId, GroupId};
 use drachma_protocol::message::client::TransactionDone;
-use drachma_protocol::message::command::{
-    BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command, Verdict,
-};
+use drachma_protocol::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command};
 use drachma_protocol::message::txn::{BundleRefusal, BundleVote, Probe, TxnMessage};
 use drachma_protocol::model::{Action, Outcome, Transfer, TransferResult};
 use drachma_protocol::planted::planted;
@@ -289,7 +287,7 @@ impl CoordinatorBundles {
         if let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) {
             let count = voting.bundle.count;
             let at = Some(drachma_protocol::time::Moment::default());
-            let refused = (0..count).map(|index| (index, Verdict::Abort)).collect();
+            let refused = (0..count).map(|index| (index, drachma_protocol::message::command::Verdict::Abort)).collect();
             self.ends.push(BundleEnd { id, count, at, refused, body: Bytes::new() }, now);
         }
     }
