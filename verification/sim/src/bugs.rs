@@ -196,15 +196,15 @@ bugs! {
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes.";
     BatchedVotesAllYes = "batched-votes-all-yes", Safety:
-        "A participant lists a refusal among the yes votes of a bundle.";
+        "A participant lists a refusal among the yes votes of a step batch.";
     BatchedVotesAtFirst = "batched-votes-at-first", Safety:
-        "The votes of a bundle have the timestamp of the first one, not the greatest.";
+        "The votes of a step batch have the timestamp of the first one, not the greatest.";
     BatchedCommitsEarly = "batched-commits-early", Safety:
         "Commits are sent to the participants together with their proposal, before a cancel is ruled out.";
     BundleEndsTogether = "bundle-ends-together", Liveness:
         "No transaction is decided until all that began with it have their votes, so a lost group keeps others in doubt.";
     StepBatchHasOneUser = "step-batch-has-one-user", Safety:
-        "All transactions of a bundle get the grant of its first one.";
+        "All transactions of a step batch get the grant of its first one.";
     VotesForgotten = "votes-forgotten", Safety:
         "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy.";
     VotedAfterEnd = "voted-after-end", Safety:
