@@ -230,6 +230,27 @@ fn each_module_of_the_pure_crates_imports_only_lower_layers() {
     assert!(violations.is_empty(), "use what lies below, or move what is used: {violations:#?}");
 }
 
+#[test]
+fn the_parts_of_the_replica_form_layers_with_paxos_at_the_bottom() {
+    let mut parts = Imports::new();
+    for (module, imported) in imports(&modules(&root().join("actors"))) {
+        let part = |module: &Module| (module.len() > 1 && module[0] == "replica").then(|| module[1..].to_vec());
+        if let Some(name) = part(&module) {
+            parts.insert(name, imported.iter().filter_map(part).collect());
+        }
+    }
+    assert!(parts.values().map(BTreeSet::len).sum::<usize>() > 50, "the imports are found");
+    assert_eq!(cycles(of_folders(&parts)), Imports::new(), "folders");
+    for paxos in ["acceptor", "learner", "executor"] {
+        for other in &parts[&vec![paxos.to_owned()]] {
+            let is_above =
+                ["reads", "scans", "snapshots", "repair", "rollback", "operator"].contains(&other[0].as_str());
+            assert!(!is_above, "the {paxos} imports {other:?}");
+        }
+    }
+    assert_eq!(cycles(parts), Imports::new(), "files");
+}
+
 /// Otherwise a path such as `crate::message` would lead to another crate.
 #[test]
 fn no_crate_exports_a_module_of_another() {
@@ -255,9 +276,9 @@ static FOLDERS: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| {
 });
 
 /// The packages below the program that know nothing of a terminal.
-const LIBRARIES: [&str; 12] = [
-    "protocol", "formats", "framing", "tls", "ledger", "config", "payments", "admin", "backup", "http", "trace",
-    "workload",
+const LIBRARIES: [&str; 13] = [
+    "actors", "protocol", "formats", "framing", "tls", "ledger", "config", "payments", "admin", "backup", "http",
+    "trace", "workload",
 ];
 
 /// The top folders, from the tools down to the foundations.

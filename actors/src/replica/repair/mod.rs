@@ -41,7 +41,7 @@ pub(super) struct Repair {
     mapped: Option<GroupFact>,
 }
 
-/// The log and the state.
+/// Restores a lost snapshot, and fills holes in the log.
 impl Repair {
     pub(super) fn new(damage: LogDamage) -> Repair {
         Repair { holes: Holes::new(damage), refusals: Refusals::default(), rows: RowRepair::default(), mapped: None }
@@ -186,7 +186,7 @@ impl Repair {
     }
 }
 
-/// The history.
+/// Fills holes in the history with rows from other replicas.
 impl Repair {
     pub(super) fn deadline(&self) -> Option<Time> {
         self.rows.deadline()

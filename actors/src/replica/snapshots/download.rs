@@ -438,7 +438,8 @@ mod tests {
             }
         }
         let files = loader.files().unwrap();
-        let (written, in_memory) = (files.file_bytes(), files.rows_in_memory());
+        let written = files.file_bytes();
+        let in_memory = files.rows_in_memory();
         assert!(written > 0 && in_memory > 0);
         let state = Stage::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
         let fetching = SnapshotDownload { state, ..SnapshotDownload::default() };
