@@ -527,6 +527,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         damage: Default::default(),
         is_restoring: false,
         retention: Box::default(),
+        proof: None,
     };
     (leader, replica)
 }

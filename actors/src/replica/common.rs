@@ -4,6 +4,7 @@ use drachma_ledger::Genesis;
 use drachma_ledger::lsm::{StorageTask, TaskPriority};
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::log::proof::ProofKey;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Refused, Response};
@@ -48,6 +49,8 @@ impl ReplicaConfig {
 #[derive(Clone, Debug)]
 pub(super) struct Common {
     pub(super) config: ReplicaConfig,
+    // Without it, the replica neither issues nor accepts proofs.
+    pub(super) proof_key: Option<ProofKey>,
     // The members according to the applied entries, and this replica's own id, if it is a voter.
     pub(super) membership: Membership,
     pub(super) me: Option<ReplicaId>,
@@ -83,6 +86,7 @@ impl Common {
     pub(super) fn new(config: ReplicaConfig) -> Common {
         let membership = Membership::new(config.node, config.founders.clone());
         Common {
+            proof_key: None,
             me: membership.applied_voter_id(config.node, config.incarnation),
             membership,
             now: Time(0),

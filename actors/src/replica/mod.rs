@@ -45,6 +45,7 @@ use bytes::Bytes;
 use drachma_ledger::Ledger;
 use drachma_protocol::ids::{Ballot, NodeId, Origin, Slot};
 use drachma_protocol::log::lineage::LogStart;
+use drachma_protocol::log::proof::{MarkProof, ProofKey};
 use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
@@ -123,6 +124,11 @@ impl Replica {
             scans: Scans::default(),
             memory: MemoryWatch::default(),
         }
+    }
+
+    /// Gives it the secret of its data directory, with which it proves its entries to backups.
+    pub fn set_proof_key(&mut self, key: ProofKey) {
+        self.common.proof_key = Some(key);
     }
 
     /// The state machine, for checkers.
@@ -209,7 +215,15 @@ impl Replica {
             damage: self.damage().into(),
             is_restoring: self.is_restoring(),
             retention: operator::retention(ledger, self.snapshots.retained_since()).into(),
+            proof: self.proof().map(Box::new),
         }
+    }
+
+    fn proof(&self) -> Option<MarkProof> {
+        let key = self.common.proof_key?;
+        let lineage = self.ledger().lineage();
+        let mark = lineage.last_write(lineage.mark(self.ledger().applied())?);
+        Some(key.prove(self.common.config.group, mark))
     }
 
     fn is_restoring(&self) -> bool {

@@ -23,7 +23,7 @@ pub const REASON_LIMIT: usize = 200;
 pub enum ClaimSource {
     /// A replica on this node, of any group.
     Node(NodeId),
-    /// A backup whose user is an operator.
+    /// A backup that has a [proof](super::proof), or whose user is an operator.
     Backup(Nothing),
 }
 wire_enum!(ClaimSource { 1 => Node, 2 => Backup });

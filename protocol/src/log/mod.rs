@@ -4,4 +4,5 @@
 pub mod claim;
 pub mod entry;
 pub mod lineage;
+pub mod proof;
 pub mod record;

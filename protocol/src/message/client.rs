@@ -81,8 +81,9 @@ wire_enum!(Call {
 });
 
 impl Call {
-    /// The permission without which a node refuses this call; `None` if every caller may make it. Ledgers, keys, and
-    /// the operations of a transaction are checked later, against the state.
+    /// The permission without which a node refuses this call, unless it is [open to
+    /// backups](OperatorCall::is_open_to_backups); `None` if every caller may make it. Ledgers, keys, and the
+    /// operations of a transaction are checked later, against the state.
     pub fn permission(&self) -> Option<Permission> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) | Call::Operator(OperatorCall::Access(_)) => return None,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupId, NodeId, ReplicaId};
 use crate::log::claim::Claims;
 use crate::log::lineage::{Lineage, LogMark};
+use crate::log::proof::MarkProof;
 use crate::model::{Members, REPLICAS_LIMIT};
 use crate::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
 use crate::progress::ProgressEstimate;
@@ -12,7 +13,7 @@ use crate::time::Span;
 use crate::wire::codec::{wire_struct, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
-strict_field!(MembersResult, CloseResult, FinalizeUpgradeResult, Members, Claims, Lineage);
+strict_field!(MembersResult, CloseResult, FinalizeUpgradeResult, Members, Claims, Lineage, MarkProof);
 tolerant!(
     ClaimsCall,
     MembersCall,
@@ -28,12 +29,15 @@ tolerant!(
 /// Changes the claims that a replica has stored. The response comes when they are on its disk.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClaimsCall {
-    /// Entries of the group that a backup has seen.
+    /// Entries of the group that a backup has seen. Only an operator is believed.
     #[serde(with = "strict")]
     pub of_backup: Option<LogMark>,
     pub dismiss: Claims,
     /// The reason for that.
     pub reason: String,
+    /// Entries that this node has once proved to a backup.
+    #[serde(default)]
+    pub proof: Option<Box<MarkProof>>,
 }
 
 /// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
 use crate::log::claim::Claims;
 use crate::log::lineage::Lineage;
+use crate::log::proof::MarkProof;
 use crate::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use crate::message::activity::{ActivityCall, ActivityPage};
 use crate::message::command::Capacity;
@@ -151,6 +152,11 @@ impl OperatorCall {
                 | OperatorCall::Deny(_)
                 | Resume(_)
         )
+    }
+
+    /// Whether the permission `backup` suffices. Without `operate`, a replica only accepts a claim that has its proof.
+    pub fn is_open_to_backups(&self) -> bool {
+        matches!(self, OperatorCall::ReplicaStatus(_) | OperatorCall::Claims(_))
     }
 
     /// Whether a caller with the certificate of this node may make it. A node only changes what concerns itself:
@@ -404,6 +410,9 @@ pub struct ReplicaStatus {
     /// Its old values of keys.
     #[serde(default)]
     pub retention: Box<RetentionStatus>,
+    /// Proves its applied entries, up to the last write, to an old copy of its data directory.
+    #[serde(default)]
+    pub proof: Option<Box<MarkProof>>,
 }
 
 /// A replica's disk space, and the work on its history.

@@ -47,7 +47,8 @@ pub enum Permission {
     Authors,
     /// Runs the cluster, and reads everything for audits. Changes no account and no key.
     Operate,
-    /// Reads what only a backup needs: the access list, authors, and the digests of requests.
+    /// Reads what only a backup needs: the access list, authors, the digests of requests, and the replicas' status. It
+    /// can stop a group only with a [proof](crate::log::proof) that the group has lost writes.
     Backup,
     /// Changes the access list, and so can give any user any permission.
     Admin,

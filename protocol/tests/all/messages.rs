@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{Age, Attempt, Ballot, BundleId, MoveId, TxnId};
 use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark, LogStart};
+use drachma_protocol::log::proof::MarkProof;
 use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
@@ -287,7 +288,7 @@ fn every_definition_matches_the_code() {
         LeaderHandoverResult, ReplaceDiskResult, Level, PendingState, FailpointStep, AccountSkipReason, OrderResult,
         MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact
     );
-    records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark);
+    records!(definitions, checked: Claims, Claim, Dismissal, Lineage, Leadership, LogMark, MarkProof);
     choices!(definitions, checked, owned, KINDS: ClaimSource);
     records!(definitions, checked: HeldCondition, Naming, LedgerDefinition, Decision, Record);
     records!(definitions, checked: RefundProof, RefundedLeg);

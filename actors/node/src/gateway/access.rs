@@ -54,7 +54,9 @@ impl AccessControl {
 
     /// Whether the caller may make this kind of call. The roles check its rights to single ledgers and accounts.
     pub(super) fn permits(&self, origin: Origin, call: &Call, by: &Grant) -> bool {
-        call.permission().is_none_or(|needed| by.has(needed)) && !self.is_forbidden_to_node(origin, call, by)
+        let is_backup = matches!(call, Call::Operator(call) if call.is_open_to_backups() && by.has(Permission::Backup));
+        let has_permission = is_backup || call.permission().is_none_or(|needed| by.has(needed));
+        has_permission && !self.is_forbidden_to_node(origin, call, by)
     }
 
     /// Whether the caller is a node that may not make this call. No user has the name of a node.

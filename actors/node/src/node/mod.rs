@@ -117,7 +117,7 @@ pub fn run(
         config.http.is_some(),
     );
     let capacity = config.memory.capacity(sharing_groups(&map, Some(config.node)));
-    let roles = NodeRoleFactory { config: config.clone(), capacity };
+    let roles = NodeRoleFactory { config: config.clone(), capacity, proof_key: storage::proof_key(&config.data) };
 
     let disk = || {
         let RecoveredDirectory { directory, map, groups, log } =

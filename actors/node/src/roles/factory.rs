@@ -14,6 +14,7 @@ use drachma_actors::two_phase_commit::TxnConfig;
 use drachma_config::NodeConfig;
 use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::log::proof::ProofKey;
 use drachma_protocol::log::record::RecoveredLog;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Capacity;
@@ -46,6 +47,7 @@ pub(crate) struct NodeRoleFactory {
     pub(crate) config: NodeConfig,
     /// The limits that a group gets while this node leads it.
     pub(crate) capacity: Capacity,
+    pub(crate) proof_key: Option<ProofKey>,
 }
 
 impl RoleFactory for NodeRoleFactory {
@@ -94,10 +96,13 @@ impl RoleFactory for NodeRoleFactory {
             supported_format,
             seed: random_u64(),
         };
-        let replica = match ledger {
+        let mut replica = match ledger {
             Some(ledger) => Replica::with_ledger(replica, recovered, *ledger),
             None => Replica::new(replica, recovered),
         };
+        if let Some(key) = self.proof_key {
+            replica.set_proof_key(key);
+        }
 
         let mut roles: Roles = vec![(RoleKind::Replica, Box::new(replica)), (RoleKind::Leader, Box::new(leader))];
         for kind in RoleKind::of(fact.kind).iter().copied() {

@@ -9,6 +9,7 @@ use drachma_ledger::RESTORED_SLOT;
 use drachma_ledger::wal::segment::LogOwner;
 use drachma_ledger::wal::store;
 use drachma_protocol::ids::{DirectoryId, Incarnation};
+use drachma_protocol::log::proof::ProofKey;
 use drachma_protocol::placement::access::AccessList;
 use drachma_protocol::placement::cluster::{ClusterMap, ReconcileAction};
 
@@ -71,7 +72,8 @@ pub(super) fn format_with_users(
     store::format(FileDevice::new(layout.clone()), owner, &groups, &snapshots, FIRST_SEGMENT)?;
 
     // The identity comes last: a directory that has one is completely formatted.
-    StoredIdentity { owner, bootstrap: identity.bootstrap.clone() }.write(&layout, false)?;
+    let proof_key = ProofKey(random_id()?);
+    StoredIdentity { owner, proof_key, bootstrap: identity.bootstrap.clone() }.write(&layout, false)?;
     sync_entry(data)?;
     Ok(directory)
 }

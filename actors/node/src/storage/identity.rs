@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_ledger::wal::segment::LogOwner;
 use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId};
+use drachma_protocol::log::proof::ProofKey;
 
 use super::files::DataLayout;
 use super::{DirectoryIdentity, StorageError, map_file, mirror};
@@ -21,6 +22,11 @@ pub fn identity(data: &Path) -> Result<Option<DirectoryIdentity>, StorageError> 
         node: owner.node,
         bootstrap,
     }))
+}
+
+/// The secret of a directory; `None` if its identity cannot be read, which opening it reports.
+pub(crate) fn proof_key(data: &Path) -> Option<ProofKey> {
+    Some(StoredIdentity::read(&DataLayout::new(data)).ok()??.proof_key)
 }
 
 /// Whether a directory is empty, except for `lost+found`.
@@ -45,6 +51,7 @@ pub(super) fn random_id() -> Result<u128, StorageError> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct StoredIdentity {
     pub(super) owner: LogOwner,
+    pub(super) proof_key: ProofKey,
     pub(super) bootstrap: String,
 }
 
@@ -125,7 +132,8 @@ impl StoredIdentity {
 
     pub(super) fn encode(&self) -> String {
         let LogOwner { cluster, node, directory } = self.owner;
-        let body = format!("cluster {cluster}\nnode {node}\ndirectory {directory}\nfounding\n{}", self.bootstrap);
+        let head = format!("cluster {cluster}\nnode {node}\ndirectory {directory}\nsecret {:032x}", self.proof_key.0);
+        let body = format!("{head}\nfounding\n{}", self.bootstrap);
         format!("{TITLE}\nchecksum {:08x}\n{body}", crc32c(&body))
     }
 
@@ -145,7 +153,8 @@ impl StoredIdentity {
         let cluster: ClusterId = line("cluster")?.parse().map_err(|_| malformed)?;
         let node: NodeId = line("node")?.parse().map_err(|_| malformed)?;
         let directory: DirectoryId = line("directory")?.parse().map_err(|_| malformed)?;
-        Ok(StoredIdentity { owner: LogOwner { cluster, node, directory }, bootstrap: bootstrap.to_owned() })
+        let proof_key = ProofKey(u128::from_str_radix(line("secret")?, 16).map_err(|_| malformed)?);
+        Ok(StoredIdentity { owner: LogOwner { cluster, node, directory }, proof_key, bootstrap: bootstrap.to_owned() })
     }
 }
 
@@ -159,7 +168,7 @@ mod tests {
 
     fn stored() -> StoredIdentity {
         let owner = LogOwner { cluster: ClusterId(5), node: NodeId(3), directory: DirectoryId(u128::MAX) };
-        StoredIdentity { owner, bootstrap: "[cluster]\n\nname = \"ä\"\n".into() }
+        StoredIdentity { owner, proof_key: ProofKey(77), bootstrap: "[cluster]\n\nname = \"ä\"\n".into() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! | in the data directory | contents |
 //! |---|---|
-//! | `identity` | the directory's owner and its cluster's immutable settings; the last file that formatting writes |
+//! | `identity` | the directory's owner, its secret and its cluster's immutable settings; the last file that formatting writes |
 //! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), saved before the node acts on it |
 //! | `access` | the cluster's [access list](drachma_protocol::placement::access) and the node's own revocations |
 //! | `twins/` | second copies of `identity`, `map`, `access` and the snapshots |
@@ -106,6 +106,7 @@ pub(crate) use files::raise_file_limit;
 pub(crate) use format::format;
 pub use handle::{DiskSpace, LogClosed, LogFull, LogHandle, LogProgress};
 pub use identity::identity;
+pub(crate) use identity::proof_key;
 pub use interface::NodeStorage;
 pub(crate) use interface::blocking;
 pub use joining::{JoiningDirectory, settings_file};

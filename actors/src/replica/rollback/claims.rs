@@ -10,6 +10,7 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal, REASON_LIMIT};
 use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::log::proof::MarkProof;
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::client::{RefusalReason, Response};
@@ -83,7 +84,13 @@ impl StoredClaims {
         acceptor: &mut Acceptor,
         cx: &mut Context<'_>,
     ) {
-        if !by.has(Permission::Operate) {
+        let is_own =
+            |proof: &MarkProof| cx.common.proof_key.is_some_and(|key| key.has_issued(cx.common.config.group, *proof));
+        let proved = call.proof.as_deref().copied().filter(is_own).map(|proof| proof.mark);
+        // A user who may only read must not be able to stop a healthy group, nor to let a stopped one serve.
+        let is_operator = by.has(Permission::Operate);
+        let is_proved_claim = by.has(Permission::Backup) && proved.is_some() && call.dismiss.all().is_empty();
+        if !is_operator && !is_proved_claim {
             return cx.effects.reply(origin, Response::refused(RefusalReason::Denied));
         }
         if call.reason.len() > REASON_LIMIT {
@@ -95,7 +102,7 @@ impl StoredClaims {
         let dismissal =
             Dismissal { user: by.user().map(ToString::to_string), date: cx.common.clock(), reason: call.reason };
         let mut next = self.claims.clone();
-        if let Some(mark) = call.of_backup {
+        for mark in call.of_backup.filter(|_| is_operator).into_iter().chain(proved) {
             next.add(Claim::new(ClaimSource::BACKUP, mark));
         }
         for claim in call.dismiss.open() {

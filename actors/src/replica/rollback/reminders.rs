@@ -141,7 +141,9 @@ impl Reminders {
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::{Ballot, Origin, ReplicaId, Slot};
+    use drachma_protocol::log::claim::ClaimSource;
     use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
+    use drachma_protocol::log::proof::{MarkProof, ProofKey};
     use drachma_protocol::log::record::{RecoveredLog, WalRecord};
     use drachma_protocol::message::address::Address;
     use drachma_protocol::message::client::{Call, Request};
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_operator_claims_for_a_backup() {
+    fn only_an_operator_claims_for_a_backup_without_a_proof() {
         for role in [UserRole::Operator, UserRole::Backup, UserRole::Poster] {
             let call = ClaimsCall { of_backup: Some(mark(1, 0, 9)), ..ClaimsCall::default() };
             let request = Request { group: G1, call: Call::Operator(OperatorCall::Claims(call)) };
@@ -282,6 +284,35 @@ mod tests {
             let input = Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by };
             assert_eq!(has_claim_after(Time(0), [input]), role == UserRole::Operator);
         }
+    }
+
+    #[test]
+    fn a_backup_claims_only_what_this_node_has_proved_and_dismisses_nothing() {
+        let key = ProofKey(7);
+        let genuine = key.prove(G1, mark(1, 0, 9));
+        let claimed = |role: UserRole, call: ClaimsCall| {
+            let mut replica = start(Vec::new());
+            replica.set_proof_key(key);
+            let request = Request { group: G1, call: Call::Operator(OperatorCall::Claims(call)) };
+            let by = Grant::new("user".parse().unwrap(), &[role], None, None).unwrap();
+            step(&mut replica, Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by });
+            replica.status().claims.all().iter().map(|claim| claim.mark).collect::<Vec<_>>()
+        };
+        let with = |proof: MarkProof| ClaimsCall { proof: Some(proof.into()), ..ClaimsCall::default() };
+
+        assert_eq!(claimed(UserRole::Backup, with(genuine)), [genuine.mark]);
+        let exaggerated = ClaimsCall { of_backup: Some(mark(1, 0, 99)), ..with(genuine) };
+        assert_eq!(claimed(UserRole::Backup, exaggerated), [genuine.mark]);
+        let dismiss = [Claim::new(ClaimSource::Node(VOTER), mark(1, 0, 5))].into_iter().collect();
+        for refused in [
+            with(MarkProof { mark: mark(1, 0, 10), ..genuine }),
+            with(key.prove(G2, genuine.mark)),
+            with(ProofKey(8).prove(G1, genuine.mark)),
+            ClaimsCall { dismiss, ..with(genuine) },
+        ] {
+            assert_eq!(claimed(UserRole::Backup, refused), []);
+        }
+        assert_eq!(claimed(UserRole::Reader, with(genuine)), []);
     }
 
     #[test]

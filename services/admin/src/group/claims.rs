@@ -47,7 +47,7 @@ pub async fn dismiss(
         }
     }
     let dismiss = known.open().filter(|claim| sources.contains(&claim.source)).cloned().collect();
-    let call = ClaimsCall { of_backup: None, dismiss, reason: reason.to_owned() };
+    let call = ClaimsCall { dismiss, reason: reason.to_owned(), ..ClaimsCall::default() };
     ask_voters(admin, group, OperatorCall::Claims(call)).await.map(drop)
 }
 

@@ -49,6 +49,7 @@ fn status(state: MemberState) -> ReplicaStatus {
         damage: Box::default(),
         is_restoring: false,
         retention: Box::default(),
+        proof: None,
     }
 }
 
