@@ -1,6 +1,9 @@
 {{- if not .Values.restore.url }}
 {{- $labels := include "drachma.component" (list . "webhook") }}
 {{- range $receiver, $webhook := .Values.webhooks }}
+{{- if regexMatch "--from[= ]now" (join " " $webhook.args) }}
+{{- fail (printf "webhooks.%s.args: with `--from now`, a pod on an empty volume would skip events. Give a date instead" $receiver) }}
+{{- end }}
 ---
 # The volume keeps the cursor, and the events that are set aside.
 apiVersion: apps/v1

@@ -143,6 +143,13 @@ async fn run(context: &Context, sender: &mut Sender<'_>) -> Outcome {
     sender.file.store(events.cursor())?;
     sender.file.sync()?;
     output::remark(format!("Delivering the events after {}, {source}", events.cursor()));
+    if matches!(args.from, StartPosition::Now) {
+        output::remark(format!(
+            "warning: with `--from now`, a restart that finds no cursor file skips all events since the last delivery. \
+             Under a supervisor, pass `--from {}` instead",
+            events.cursor()
+        ));
+    }
 
     let schedule = DeliverySchedule::new(events.cursor(), args.concurrency.into());
     let (pages, received) = mpsc::channel(1);
