@@ -430,8 +430,8 @@ def audit() -> None:
         drachma(MAIN, "cluster", "audit")
 
 
-def continue_backup() -> None:
-    drachma(MAIN, "backup", BACKUP)
+def run_backup(*more: str) -> None:
+    drachma(MAIN, "backup", BACKUP, *more)
     state["backed_up"] = state["paid"]
     save()
 
@@ -447,14 +447,14 @@ def backup() -> None:
     shutil.rmtree(BACKUP, ignore_errors=True)
     start(MAIN)
     with measure("full backup", "µs each", history_length()):
-        continue_backup()
+        run_backup("--create")
     note("backup, bytes each", disk_bytes(BACKUP) // history_length())
 
 
 def verify() -> None:
     stop_main()
     with measure("verify", "µs each", backup_length()):
-        drachma(MAIN, "backup", "verify", BACKUP)
+        drachma(MAIN, "backup", "verify", BACKUP, "--max-age", "off")
 
 
 def export() -> None:
@@ -480,11 +480,11 @@ def restore() -> None:
 def standby() -> None:
     with other_cluster():
         with measure("building a standby", "µs each", backup_length()):
-            drachma(MAIN, "backup", "restore", BACKUP, "--into", OTHER / "data", "--standby")
+            drachma(MAIN, "backup", "restore", BACKUP, "--into", OTHER / "data", "--standby", "--max-age", "off")
         built = state["backed_up"]
         start(MAIN)
         pay_until(built + options.behind, ending)
-        continue_backup()
+        run_backup()
         stop_main()
         note("payments that the standby lacks", state["backed_up"] - built)
         with measure("from the standby until it serves", settles=True):

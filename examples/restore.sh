@@ -20,9 +20,10 @@ shape 2 >shape.toml
 echo "# Three groups under load, and a continuous backup"
 drachma up --detach
 for n in 1 2 3; do background clerk $n >"clerk$n.log" 2>&1; done
+drachma backup backups --create --key backup.key
 echo '$ drachma backup backups --key backup.key --follow &'
 background "$program" backup backups --key backup.key --follow >follow.log 2>&1
-await test -e backups/changes/000000000001
+await test -e backups/changes/000000000002
 more_payments
 
 printf '\n# Shards and accounts move, and the leaders of a source and a target are killed\n'
@@ -30,7 +31,7 @@ move_and_kill g1 shard move s0-s2 g2
 move_and_kill g3 account move $(seq 30) g3
 
 printf '\n# The continuous backup is killed after its second object. A last run continues it\n'
-await test -e backups/changes/000000000002
+await test -e backups/changes/000000000003
 kill_jobs "${running[3]}"
 unset 'running[3]'
 more_payments

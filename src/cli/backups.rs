@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use drachma_admin::count;
-use drachma_backup::{BackupActivity, Error, moment};
+use drachma_backup::{BackupActivity, BackupAge, Error, moment};
 use drachma_client::ChangesError;
-use drachma_formats::date;
+use drachma_formats::{date, units};
 use drachma_ledger::backup::LatePostings;
 use drachma_ledger::backup::chain::{BackupCorruption, FIRST_TIMESTAMP};
 use drachma_protocol::model::PeriodFence;
@@ -14,6 +14,68 @@ use tokio::sync::watch::Receiver;
 use super::exit::{Exit, Failure};
 use super::output;
 use super::watch::StatusLine;
+
+/// The age beyond which a backup counts as stale, unless `--max-age` says otherwise.
+const STALE_AFTER: Duration = Duration::from_secs(86_400);
+
+/// The value of `--max-age`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MaxAge {
+    Limit(Duration),
+    Off,
+}
+
+impl MaxAge {
+    pub(crate) fn parse(text: &str) -> Result<MaxAge, String> {
+        if text == "off" { Ok(MaxAge::Off) } else { units::parse(text).map(MaxAge::Limit) }
+    }
+
+    /// Fails unless a backup of this age is known to be young enough.
+    pub(crate) fn check(given: Option<MaxAge>, age: BackupAge) -> Result<(), Failure> {
+        match given.unwrap_or(MaxAge::Limit(STALE_AFTER)) {
+            MaxAge::Limit(limit) if !age.is_within(limit) => {
+                let reason = format!("the backup {}; --max-age is {}", describe_age(age), units::show(limit));
+                Err(Failure::failed(reason).hint(
+                    "check that `drachma backup` still writes to this location, and that the clocks are right. For a \
+                     backup that is no longer continued, pass --max-age off",
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Continues a sentence that begins with the backup.
+pub(crate) fn describe_age(age: BackupAge) -> String {
+    match age {
+        BackupAge::Known { end, age } => {
+            format!("is {} old, and complete up to {}", rough_duration(age), date::show(end.0))
+        }
+        BackupAge::Future(end) => {
+            format!("has an unknown age, because it ends in the future, at {}", date::show(end.0))
+        }
+        BackupAge::Empty => "has no changes yet".to_owned(),
+    }
+}
+
+/// A duration in one unit, rounded down.
+pub(crate) fn rough_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ ..120 => count(seconds, "second"),
+        seconds @ 120..7_200 => count(seconds / 60, "minute"),
+        seconds @ 7_200..172_800 => count(seconds / 3_600, "hour"),
+        seconds => count(seconds / 86_400, "day"),
+    }
+}
+
+/// Warns if a backup that is read up to its end is stale. Returns whether it is.
+pub(crate) fn warn_if_stale(age: BackupAge) -> bool {
+    let is_stale = !age.is_within(STALE_AFTER);
+    if is_stale {
+        output::remark(format!("warning: the backup {}. Check whether a newer one exists", describe_age(age)));
+    }
+    is_stale
+}
 
 /// Shows the progress of work on a backup until it ends or the user interrupts it.
 pub(crate) async fn with_interruptible_progress<T>(

@@ -9,7 +9,10 @@ use std::process::{Command, Stdio};
 
 use drachma::local::{data, ports};
 use drachma_client::{ChangeCursor, Status, Timestamp};
+use drachma_ledger::backup::chain::{BackupLink, Envelope};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::{from_slice, to_vec};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -92,6 +95,7 @@ fn a_continuous_backup_reports_a_missing_object_and_flushes_on_shutdown() {
     };
     let wait_until_stored = || wait_until("the backup has stored its check", || metric(port, "bytes_total") > 0.0);
 
+    cluster.run_cli(0, "backup b --create");
     let follower = start(&["env"], &follow);
     wait_until_stored();
     fs::rename(&first, &aside).unwrap();
@@ -133,7 +137,7 @@ fn files_with_books_are_private(cluster: &TestCluster) {
     cluster.scratch.file("page.html", "");
     let nested = ["new", "new/b", "new/b/founding", "new/b/changes", "new/b/changes/000000000001"];
     for (line, paths) in [
-        ("backup new/b", &nested[..]),
+        ("backup new/b --create", &nested[..]),
         ("ledger export out", &["out", "out/transfers.csv", "out/export.json"]),
         ("transfer 1 2 1 --id ff --session session", &["session"]),
         ("reshard export plan", &["plan"]),
@@ -159,7 +163,7 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     cluster.run_cli(0, "ledger define EUR --number 978 --scale 2");
     cluster.run_cli(0, "account create a b --ledger EUR --rule none");
     cluster.run_cli(0, "pay a b 1.00 --ledger EUR --name order-1");
-    cluster.run_cli(0, "backup b --key key");
+    cluster.run_cli(0, "backup b --create --key key");
     let leader = cluster.await_leader(GroupId(1), None);
     cluster.local.kill(leader).unwrap();
     cluster.pay_across(101..151);
@@ -177,7 +181,7 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
     cluster.assert_cli(2, "backup verify b --key wrong", "another key");
     cluster.assert_cli(2, "backup b --key wrong", "another key");
     cluster.assert_cli(2, "backup verify nowhere", "there is no backup");
-    cluster.run_cli(0, "backup other --key key");
+    cluster.run_cli(0, "backup other --create --key key");
     cluster.assert_cli(2, "backup verify other --key key --covers b", "with --old-key");
     assert_eq!(cluster.backup_json("verify other --key key --covers b --old-key key")["covers"], last["hash"]);
     let [first, foreign] = ["b", "other"].map(|name| cluster.scratch.0.join(name).join("changes/000000000001"));
@@ -197,6 +201,10 @@ fn a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
 fn concurrent_writers_make_one_chain_and_another_cluster_is_refused() {
     let cluster = TestCluster::small("backup-writers");
     cluster.pay_across(1..101);
+    let creators = [(); 3].map(|()| cluster.spawn("backup b --create --timeout 30s"));
+    let mut statuses = creators.map(|creator| creator.wait_with_output().unwrap().status.code());
+    statuses.sort();
+    assert_eq!(statuses, [0, 2, 2].map(Some));
     let writers = [(); 3].map(|()| cluster.spawn("backup b --timeout 30s"));
     cluster.pay_across(101..201);
     for writer in writers {
@@ -205,12 +213,66 @@ fn concurrent_writers_make_one_chain_and_another_cluster_is_refused() {
     }
     cluster.run_cli(0, "backup b");
     let verified = cluster.backup_json("verify b");
-    assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &4.into()));
+    assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &5.into()));
 
     let other = TestCluster::start("backup-other", &configuration(1, &[&[1], &[1]]));
     other.assert_cli(2, &format!("backup {}", cluster.scratch.path("b")), "has a backup of cluster");
     every_object_and_its_name_are_synced(&other);
     a_full_store_leaves_the_backup_intact(&other);
+}
+
+/// Moves the time at which the writer has last caught up, as if that had happened this many days ago.
+fn backdate(backup: &Path, days: u64) {
+    let last = fs::read_dir(backup.join("changes")).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+    let envelope = Envelope::open(&fs::read(&last).unwrap().into()).unwrap();
+    let mut link: BackupLink = from_slice(&envelope.content).unwrap();
+    link.current_at = Some(Date(link.current_at.unwrap().0 - days * 86_400_000_000));
+    fs::write(last, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
+}
+
+#[test]
+fn a_stale_backup_fails_checks_and_standbys_and_is_restored_with_a_warning() {
+    const STANDBY: &str = "backup restore b --into standby --standby";
+    const STALE: &str = "the backup is 90 days old";
+    let cluster = TestCluster::start("backup-stale", &configuration(1, &[&[1], &[1]]));
+    cluster.pay_across(1..3);
+    cluster.run_cli(0, "backup b --create");
+    cluster.assert_cli(0, STANDBY, "has no standby yet");
+    cluster.pay_across(3..4);
+    cluster.run_cli(0, "backup b");
+    cluster.run_cli(0, "backup rotated --create");
+    backdate(&cluster.scratch.0.join("b"), 90);
+
+    for check in [STANDBY, "backup verify b", "backup verify b --covers rotated", "backup verify b --max-age 89d"] {
+        cluster.assert_cli(1, check, STALE);
+    }
+    let report = cluster.run_cli(1, &format!("{STANDBY} --output json"));
+    assert_eq!(super::shell::objects(report.lines().next().unwrap())[0]["transactions"], 3, "it is updated even so");
+    assert_eq!(cluster.backup_json("verify b --max-age off")["age_seconds"].as_u64().unwrap() / 86_400, 90);
+    cluster.run_cli(0, &format!("{STANDBY} --max-age 91d"));
+    cluster.run_cli(0, "backup verify rotated --covers b");
+    for reader in
+        ["ledger export books --backup b", "changes --backup b", "backup restore b --prepare new.toml --into standby"]
+    {
+        cluster.assert_cli(0, reader, &format!("warning: {STALE}"));
+    }
+    cluster.scratch.assert_line(0, "--config new.toml backup restore b", &format!("warning: {STALE}"));
+
+    // A run on an idle cluster stores no change, and still shows that the writer is alive.
+    assert_eq!(cluster.backup_json("b")["changes"], 0);
+    cluster.run_cli(0, "backup verify b");
+    a_job_whose_backup_has_vanished_creates_none(&cluster);
+}
+
+fn a_job_whose_backup_has_vanished_creates_none(cluster: &TestCluster) {
+    cluster.assert_cli(2, "backup b --create", "already has a backup");
+    cluster.assert_cli(2, "backup job --create --follow", "start --follow without it");
+    let unmounted = cluster.scratch.0.join("unmounted");
+    fs::create_dir(&unmounted).unwrap();
+    for line in ["backup unmounted", "backup unmounted --follow", "backup unmounted/b", "backup unmounted/b --follow"] {
+        cluster.assert_cli(2, line, "there is no backup in unmounted");
+    }
+    assert!(fs::read_dir(unmounted).unwrap().next().is_none() && !cluster.scratch.0.join("job").exists());
 }
 
 fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
@@ -224,7 +286,7 @@ fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
     if !strace().arg("true").output().is_ok_and(|output| output.status.success()) {
         return skip("tracing the syncs of a backup needs strace, and the right to use it");
     }
-    let backup = cluster.command(&["backup", "new/synced", "--timeout", "30s"]);
+    let backup = cluster.command(&["backup", "new/synced", "--create", "--timeout", "30s"]);
     let output = strace().arg(backup.get_program()).args(backup.get_args()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let calls = fs::read_to_string(cluster.scratch.0.join("calls")).unwrap();
@@ -242,12 +304,11 @@ fn every_object_and_its_name_are_synced(cluster: &TestCluster) {
     }
 
     // As on FAT, and on many SMB and FUSE mounts.
-    for error in ["EPERM", "EOPNOTSUPP"] {
+    for (error, line) in [("EPERM", "backup share --create"), ("EOPNOTSUPP", "backup share")] {
         let inject = format!("--inject=link,linkat:error={error}");
-        let output =
-            wrapped_command(cluster, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], "backup share")
-                .output()
-                .unwrap();
+        let output = wrapped_command(cluster, &["strace", "-f", "-o", "calls", "--trace=link,linkat", &inject], line)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
         assert!(fs::read_to_string(cluster.scratch.0.join("calls")).unwrap().contains("INJECTED"));
     }
@@ -261,7 +322,7 @@ fn a_full_store_leaves_the_backup_intact(cluster: &TestCluster) {
         return skip("mounting a small file system for a full store needs root");
     }
     let _mounted = Tmpfs(directory.clone());
-    let before = cluster.backup_json("small/b");
+    let before = cluster.backup_json("small/b --create");
     assert!(fs::write(directory.join("filler"), vec![1; 1 << 20]).is_err());
     cluster.pay_across(1..11);
     let output = cluster.cli(&["backup", "small/b", "--timeout", "30s"]);
@@ -277,7 +338,7 @@ fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let cluster =
         TestCluster::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
     cluster.run_cli(0, "kv mput a 1 b 2 c 3");
-    cluster.run_cli(0, "backup b");
+    cluster.run_cli(0, "backup b --create");
     cluster.run_cli(0, "kv del a");
     cluster.run_cli(0, "kv put b 4");
     cluster.run_cli(0, "backup b");
@@ -317,7 +378,7 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     let disk = data::directory(cluster.local.data(), NodeId(1));
     let copy = cluster.scratch.0.join("copy");
     cluster.pay_across(1..11);
-    cluster.run_cli(0, "backup early");
+    cluster.run_cli(0, "backup early --create");
     cluster.local.stop_all().unwrap();
     assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
     cluster.start_all();
@@ -326,9 +387,10 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     // Put the old copy of the disk back while a continuous backup runs.
     let objects = cluster.scratch.0.join("b/changes");
     let log = cluster.scratch.0.join("backup.log");
+    cluster.run_cli(0, "backup b --create");
     let mut follow = cluster.command(&["backup", "b", "--follow", "--timeout", "30s"]);
     let mut follower = KillOnDrop(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
-    wait_until("the first object is stored", || objects.join("000000000001").exists());
+    wait_until("it has stored an object", || objects.join("000000000002").exists());
     let logged = || fs::read_to_string(&log).unwrap();
     let waits = logged().matches("waiting for").count();
     cluster.local.stop_all().unwrap();
@@ -394,6 +456,10 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
         command
     };
     let metric = |name: &str| metric(ports[9], name);
+    let mistyped = backup(&["s3://bucket/ledger"]).output().unwrap();
+    assert!(text(&mistyped.stderr).contains("there is no backup"), "{mistyped:?}");
+    let created = backup(&["s3://bucket/ledger", "--create"]).output().unwrap();
+    assert!(created.status.success(), "{created:?}");
     cluster.pay_across(1..101);
     let log = cluster.scratch.0.join("backup.log");
     let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[9])]);

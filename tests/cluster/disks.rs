@@ -151,7 +151,7 @@ fn a_dismissed_loss_of_one_side_of_a_transfer_stops_backups() {
     cluster.run_cli(0, "group claims g2 --dismiss n1 --reason wrong --yes");
     cluster.await_leader(GroupId(2), None);
     cluster.assert_cli(0, "transfer 53 5 1", "committed");
-    cluster.assert_cli(1, "backup stuck", "unreadable_change");
+    cluster.assert_cli(1, "backup stuck --create", "unreadable_change");
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
     cluster.local.kill(N2).unwrap();
     cluster.start_all();
     cluster.assert_cli(0, "balance 60", "10");
-    cluster.run_cli(0, "backup saved");
+    cluster.run_cli(0, "backup saved --create");
     cluster.run_cli(0, "shard move s1 g1");
     cluster.assert_cli(0, "transfer 61 62 1", "committed");
 

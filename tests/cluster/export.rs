@@ -76,7 +76,7 @@ fn a_cluster_and_its_backup_give_the_same_books_as_of_a_moment() {
     for moment in [&at, &cursor] {
         assert_eq!(trial(&cluster, &format!(" {moment}")), live, "{moment}");
     }
-    cluster.run_cli(0, "backup saved");
+    cluster.run_cli(0, "backup saved --create");
     let streams = ["", " --keys k", " --ledger EUR --account shop", &cursor.replace("--cursor", " --from")]
         .map(|words| (format!("changes --backup saved{words}"), cli_output(&cluster, &format!("changes{words}"))));
     saves_moved_accounts(&cluster);
@@ -158,7 +158,7 @@ fn escapes_text_in_files_and_output(cluster: &TestCluster) {
         (0, "txn show held-2 --output json".to_owned()),
         (0, "kv scan k/".to_owned()),
         (0, "log all".to_owned()),
-        (0, format!("backup b{hostile}")),
+        (0, format!("backup b{hostile} --create")),
         (2, format!("balance 1 --level {hostile}")),
     ] {
         let output = cluster.run_cli(status, &line);

@@ -257,7 +257,7 @@ fn the_usual_mistakes_say_what_to_do() {
     workdir.refuses("balance a --ledger POINTS", 2, "did you mean Points?");
     workdir.refuses("balance a --ledger USD", 2, "no ledger is named USD; define it first");
     assert!(workdir.get(port, "/v1/ledgers/eur").contains(suggestion));
-    workdir.assert_prints("backup copy");
+    workdir.assert_prints("backup copy --create");
     let verified = workdir.assert_prints("backup verify copy");
     assert!(verified.lines().any(|line| line.starts_with("GBP") && line.ends_with("0.00")), "{verified}");
     workdir.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");

@@ -15,7 +15,9 @@ use crate::tutorial::{Example, FENCE, ROOT, Terminal, examples};
 const NODES: u16 = 14;
 
 /// Replacements, in order, in the pages' commands and in the sample configuration.
-const STAND_INS: [(&str, &str); 8] = [
+const STAND_INS: [(&str, &str); 9] = [
+    // The stored backup of 0.4.0 is old.
+    ("--into moved --standby", "--into moved --standby --max-age off"),
     ("s3://backups/", ""),
     ("/mnt/backups/", ""),
     ("https://shop.example", "http://127.0.0.1:9200"),

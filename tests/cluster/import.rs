@@ -222,7 +222,7 @@ fn manifests_also_protect_a_restricted_user() {
 }
 
 fn restore_into_one_group(cluster: &TestCluster) -> TestCluster {
-    cluster.run_cli(0, "backup saved");
+    cluster.run_cli(0, "backup saved --create");
     let backup = cluster.scratch.path("saved");
     let layout = cluster.scratch.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
     let prepared = cluster.scratch.run(&["--config", &layout, "backup", "restore", &backup, "--prepare", "new.toml"]);

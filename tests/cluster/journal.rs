@@ -281,7 +281,9 @@ fn every_month_of_an_imported_journal_has_the_statements_of_hledger() {
     import(&cluster, &journal);
     assert_eq!(drachma_statements(&cluster), expected);
 
-    for line in ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved"] {
+    for line in
+        ["account move assets:bank:0 income:fees:1 g3 --ledger USD", "shard move s0-s11 g2", "backup saved --create"]
+    {
         cluster.run_cli(0, line);
     }
     assert_eq!(drachma_statements(&cluster), expected, "after moves");

@@ -71,7 +71,7 @@ fn a_closed_period_stays_closed_in_a_new_group_and_after_a_restore_and_a_recover
 
     let url = cluster.scratch.path("backup");
     let prepared = cluster.scratch.path("new.toml");
-    cluster.run_cli(0, &format!("backup {url}"));
+    cluster.run_cli(0, &format!("backup {url} --create"));
     cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
     cluster.assert_cli(0, &format!("{REPORT} --backup {url}"), &report);
     let shape = cluster.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));

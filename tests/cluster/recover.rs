@@ -113,7 +113,7 @@ fn one_command_recovers_a_group_from_one_disk_and_old_nodes_cannot_restart() {
 fn a_recovery_keeps_everything_before_an_entry_that_panics() {
     let mut cluster = TestCluster::start("recover_entry", &configuration(1, &[&[1], &[1]]));
     cluster.run_cli(0, "transfer 1 2 3 --id a1");
-    cluster.run_cli(0, "backup earlier");
+    cluster.run_cli(0, "backup earlier --create");
     cluster.run_cli(0, "transfer 1 1001 4 --id a2");
     cluster.quiescent_state();
     cluster.local.stop(&NODES[..1]).unwrap();
@@ -153,9 +153,9 @@ fn a_damaged_survivor_counts_up_to_its_first_hole_and_a_backup_must_have_its_los
         );
     };
     pay(&cluster, 1..11);
-    cluster.run_cli(0, "backup early");
+    cluster.run_cli(0, "backup early --create");
     pay(&cluster, 11..81);
-    cluster.run_cli(0, "backup late");
+    cluster.run_cli(0, "backup late --create");
     let directory = data::directory(cluster.local.data(), NODES[0]);
     wait_until("the rows are in files", || std::fs::read_dir(directory.join("history")).unwrap().count() >= 3);
     // Enough for one snapshot, and not for a second.

@@ -84,7 +84,7 @@ fn three_groups_are_restored_into_two() {
     let url = path("backup");
     let shape = path("two.toml");
     let prepared = path("new.toml");
-    old.run_cli(0, &format!("backup {url}"));
+    old.run_cli(0, &format!("backup {url} --create"));
 
     old.assert_cli(2, &format!("backup restore {url}"), "was not prepared for this backup");
     every_option_finds_its_cut(&old, &url);
@@ -141,7 +141,7 @@ fn three_groups_are_restored_into_two() {
     assert!(matches!(open(Timestamp(cut.0 + 1)), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
     // The digests of the new cluster's live state agree with a replay of its rows.
     let again = path("again");
-    new.run_cli(0, &format!("backup {again}"));
+    new.run_cli(0, &format!("backup {again} --create"));
     let verified = new.run_cli(0, &format!("backup verify {again}"));
     assert!(verified.contains("restorable  from") && !verified.contains("to the cluster's creation"), "{verified}");
 }
@@ -151,13 +151,13 @@ fn a_backup_that_a_newer_version_has_continued_is_only_restored_up_to_a_cut() {
     let old = TestCluster::start("continued_old", &configuration(1, &[&[1], &[1]]));
     let url = old.scratch.path("backup");
     let prepared = old.scratch.path("new.toml");
-    let back_up = |payment: &str| {
+    let back_up = |payment: &str, options: &str| {
         old.run_cli(0, payment);
-        old.run_cli(0, &format!("backup {url}"));
+        old.run_cli(0, &format!("backup {url}{options}"));
         content(Path::new(&url))
     };
-    let before = back_up("transfer 1 2 3 --id a1");
-    let after = back_up("transfer 1 2 4 --id a2");
+    let before = back_up("transfer 1 2 3 --id a1", " --create");
+    let after = back_up("transfer 1 2 4 --id a2", "");
     for (path, bytes) in after.into_iter().filter(|(path, _)| !before.contains_key(path)) {
         let newer = Envelope { format_version: NEXT, ..Envelope::open(&bytes.into()).unwrap() };
         fs::write(path, newer.seal()).unwrap();
@@ -205,9 +205,10 @@ impl Sites {
     }
 
     fn pay_and_back_up(&mut self) {
+        let options = if self.paid == 0 { " --create" } else { "" };
         pay(&self.old, self.paid + 1..=self.paid + 100);
         self.paid += 100;
-        self.old.run_cli(0, &format!("backup {}", self.spare.path("backup")));
+        self.old.run_cli(0, &format!("backup {}{options}", self.spare.path("backup")));
     }
 
     /// Starts the restored cluster, which must have every payment once, even after a retry.
@@ -260,7 +261,7 @@ fn a_cut_before_a_word_that_matches_two_transactions_is_refused() {
         "transfer 1 2 1 --id 1a",
         "transfer 1 2 1 --id 2b",
         "transfer 1 2 1 --id 3c",
-        "backup backup",
+        "backup backup --create",
     ] {
         old.run_cli(0, line);
     }
@@ -293,7 +294,7 @@ fn a_standby_continues_only_its_own_restore_and_reads_only_what_is_new() {
 
     let snapshots = content(&sites.spare.0.join("data/restore/snapshots"));
     sites.spare.assert_line(2, &format!("{STANDBY} --before 20"), "already restored beyond");
-    sites.old.run_cli(0, &format!("backup {}", sites.spare.path("other")));
+    sites.old.run_cli(0, &format!("backup {} --create", sites.spare.path("other")));
     sites.spare.assert_line(2, &STANDBY.replace("restore backup", "restore other"), "has a restore with");
     sites.spare.file("one.toml", &configuration(1, &[&[1]]).replace("g2", "g1"));
     sites.spare.assert_line(2, &STANDBY.replace("shape.toml", "one.toml"), "has a restore with");

@@ -62,7 +62,7 @@ json shell --identity data/tls/payments.pem <holds.txt | check "all holds fit" '
 # docs/operations/upgrade.md#upgrade
 phase "Upgrade" 3
 (umask 077 && openssl rand -hex 32 >backup.key)
-drachma backup /mnt/backups/ledger --key backup.key
+drachma backup /mnt/backups/ledger --create --key backup.key
 install /run/new drachma
 for host in n1 n2 n3; do
   scp drachma root@$host:/usr/local/bin/drachma.new

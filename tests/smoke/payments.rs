@@ -94,7 +94,7 @@ fn a_restored_backup_has_the_balances_and_answers_retries() {
     let _turn = take_turn();
     let mut original = TestCluster::small("backup");
     commit(&original, 1);
-    run(&original, "backup copy");
+    run(&original, "backup copy --create");
     run(&original, "backup restore copy --prepare restored.toml");
     original.local.kill_all(&original.nodes()).unwrap();
 

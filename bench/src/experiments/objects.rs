@@ -54,7 +54,10 @@ pub(crate) async fn measure(options: &ObjectsOptions) -> Outcome {
     let bucket = Arc::new(Bucket { objects: backup(options)?, latency, requests: AtomicU64::new(0) });
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let mut verify = Command::new(std::env::current_exe()?);
-    verify.args(["backup", "verify", "s3://bucket/ledger"]).stdout(Stdio::piped()).kill_on_drop(true);
+    verify
+        .args(["backup", "verify", "s3://bucket/ledger", "--max-age", "off"])
+        .stdout(Stdio::piped())
+        .kill_on_drop(true);
     verify.env_clear().env("AWS_ENDPOINT_URL", format!("http://{}", listener.local_addr()?));
     verify.envs([("AWS_ALLOW_HTTP", "true"), ("AWS_ACCESS_KEY_ID", "bench"), ("AWS_SECRET_ACCESS_KEY", "bench")]);
     let server = bucket.clone();
@@ -91,8 +94,18 @@ fn backup(options: &ObjectsOptions) -> Result<BTreeMap<String, Vec<u8>>, Failure
             parts.push(part.pack().map_err(Failure::failed)?);
         }
         let tip = tip.clone();
-        let link =
-            BackupLink { backup: 1, number, previous, tip, parts, users_at: None, users: None, marks: Vec::new() };
+        let link = BackupLink {
+            backup: 1,
+            number,
+            previous,
+            tip,
+            parts,
+            users_at: None,
+            users: None,
+            marks: Vec::new(),
+            proofs: Vec::new(),
+            current_at: None,
+        };
         let object = seal(&link);
         previous = hash_of(&object);
         objects.insert(format!("ledger/changes/{number:012}"), object);

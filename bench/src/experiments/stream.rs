@@ -193,7 +193,9 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     // Write a long history, then time reading it, backing it up and verifying the backup.
     preload(&bench.client, &steady, 0).await?;
     let changes = bench.catch_up("catching up").await?;
-    bench.command("backup", &[&full]).await?;
+    // The words name the measurement, and must equal those of other builds, so the option goes with the paths.
+    let create = Path::new("--create");
+    bench.command("backup", &[&full, create]).await?;
     bench.command("backup verify", &[&full]).await?;
     bench.command("backup restore --prepare", &[&config, &full]).await?;
 
@@ -208,7 +210,7 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     }
     let load = bench.load(&options.load(rate)?).await?;
     // Measuring the start of the backup is enough: the rest puts the same load on the cluster.
-    let child = bench.cluster.spawn("backup", &[&second])?;
+    let child = bench.cluster.spawn("backup", &[&second, create])?;
     timeout(3 * options.duration, output("backup", child)).await.ok().transpose()?;
     finish("the same during another full backup", load).await?;
     // The restore does not get these changes, because its cut is fixed.

@@ -5,8 +5,9 @@
 //! scan.
 
 use bytes::Bytes;
-use drachma_protocol::ids::{ClusterId, GroupId, ShardId};
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId, ShardId};
 use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::log::proof::MarkProof;
 use drachma_protocol::message::changes::{KeysRequest, ShardKeys, StreamOrigin};
 use drachma_protocol::message::command::FORMAT;
 use drachma_protocol::message::cut::StateCheck;
@@ -165,10 +166,15 @@ pub struct BackupLink {
     pub users_at: Option<UsersLocation>,
     /// The users, if they have changed since the object before it.
     pub users: Option<SavedUsers>,
-    /// The position that the log of each group had reached. Only a writer with operator rights can read these.
+    /// The position that the log of each group had reached.
     pub marks: Vec<(GroupId, LogMark)>,
+    /// The position that each voter had reached, with its proof.
+    pub proofs: Vec<(GroupId, NodeId, MarkProof)>,
+    /// The backup has all that was acknowledged before this time, by its writer's clock. `None` until a writer has
+    /// caught up.
+    pub current_at: Option<Date>,
 }
-wire_struct!(BackupLink { backup, number, previous, tip, parts; users_at, users, marks });
+wire_struct!(BackupLink { backup, number, previous, tip, parts; users_at, users, marks, proofs, current_at });
 
 /// A cluster's users. They belong to no cut: a restore to any moment takes the newest, so that it undoes no revocation.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -13,6 +13,12 @@ pub enum Error {
     /// The location or the key cannot be used.
     #[error("{0}")]
     Usage(String),
+    /// The location is empty, or does not exist.
+    #[error("there is no backup in {0}")]
+    NoBackup(String),
+    /// A new backup was to be created at this location.
+    #[error("{0} already has a backup; leave out --create to continue it, or choose another location")]
+    Exists(String),
     /// The store does not respond, or refuses.
     #[error("cannot access {place}: {cause}")]
     Store {

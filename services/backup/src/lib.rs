@@ -7,6 +7,7 @@
 //! cluster. Every later one holds *parts*: batches of changes, pages of keys, and *checks*, which summarize the
 //! cluster's state at one timestamp so that a replay can be compared with it. The *tip* says how far the chain reaches.
 
+mod age;
 mod bucket;
 mod closings;
 mod coverage;
@@ -32,6 +33,7 @@ mod verified_reader;
 mod verify;
 mod write;
 
+pub use age::BackupAge;
 pub use error::{Error, moment};
 pub use files::create_file;
 pub use location::{check_local, check_location};

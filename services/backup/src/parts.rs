@@ -114,7 +114,7 @@ impl<'a> PartReader<'a> {
         if hash != position.hash {
             return Err(other_chain());
         }
-        let object = ChainPosition { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
+        let object = ChainPosition::after(&link, hash);
         let parts = link.parts.into_iter().skip(position.parts as usize).collect();
         let packed = PackedObject { number, parts, memory: None };
         Ok(PartReader { tip: position.tip, returned: position.parts, packed, ..PartReader::new(backup, object) })
@@ -260,7 +260,7 @@ impl<'a> PartReader<'a> {
             activity.bytes += size as u64;
             activity.done = self.estimate.done_before(number);
         });
-        self.object = ChainPosition { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
+        self.object = ChainPosition::after(&link, hash);
         self.returned = 0;
         Ok(())
     }

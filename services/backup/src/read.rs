@@ -7,8 +7,9 @@ use drachma_ledger::backup::chain::{
     BackupCorruption, BackupHeader, BackupLink, BackupPart, BackupTip, ChangeBatch, FIRST_TIMESTAMP, UsersLocation,
     hash_of,
 };
-use drachma_protocol::ids::{ClusterId, GroupId};
+use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::log::lineage::LogMark;
+use drachma_protocol::log::proof::MarkProof;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::KeyParts;
 use drachma_protocol::stream::ChangeWindow;
@@ -33,6 +34,23 @@ pub(crate) struct ChainPosition {
     pub(crate) tip: BackupTip,
     pub(crate) users_at: Option<UsersLocation>,
     pub(crate) marks: Vec<(GroupId, LogMark)>,
+    pub(crate) proofs: Vec<(GroupId, NodeId, MarkProof)>,
+    pub(crate) current_at: Option<Date>,
+}
+
+impl ChainPosition {
+    /// The position after an object whose stored bytes have this hash.
+    pub(crate) fn after(link: &BackupLink, hash: Bytes) -> ChainPosition {
+        ChainPosition {
+            number: link.number,
+            hash,
+            tip: link.tip.clone(),
+            users_at: link.users_at,
+            marks: link.marks.clone(),
+            proofs: link.proofs.clone(),
+            current_at: link.current_at,
+        }
+    }
 }
 
 /// An object of the chain, with the hash and the size of its stored bytes.
@@ -74,7 +92,7 @@ impl Backup {
         let mut number = store.last_number().await?;
         let mut backup = match bootstrap {
             Some(bootstrap) => Backup::from_header(store, &bootstrap)?,
-            None if number == 0 => return Err(Error::Usage(format!("there is no backup in {url}"))),
+            None if number == 0 => return Err(Error::NoBackup(url.to_owned())),
             None => return Err(Error::Missing(store.object_url(0))),
         };
         // Binary search for the last readable object, beginning at the end. Format versions never decrease, because no
@@ -107,8 +125,15 @@ impl Backup {
         if !header.cluster.is_tagged() && !parent.is_some_and(ClusterId::is_tagged) {
             return Err(Error::TooOld(store.url));
         }
-        let first =
-            ChainPosition { number: 0, hash: hash_of(bytes), tip: BackupTip::EMPTY, users_at: None, marks: Vec::new() };
+        let first = ChainPosition {
+            number: 0,
+            hash: hash_of(bytes),
+            tip: BackupTip::EMPTY,
+            users_at: None,
+            marks: Vec::new(),
+            proofs: Vec::new(),
+            current_at: None,
+        };
         store.enable_retries();
         Ok(Backup { store, header, last: first.clone(), first, next_marks: LogMarks::default() })
     }
@@ -159,7 +184,7 @@ impl Backup {
         self.last.tip.complete
     }
 
-    /// The position that each group's log had reached. Empty unless an operator has written the backup.
+    /// The position that each group's log had reached.
     pub fn marks(&self) -> Vec<(GroupId, LogMark)> {
         self.last.marks.clone()
     }
@@ -187,7 +212,7 @@ impl Backup {
 
     pub(crate) async fn position_after(&self, number: u64) -> Result<ChainPosition, Error> {
         let StoredLink { link, hash, .. } = self.require_link(number).await?;
-        Ok(ChainPosition { number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks })
+        Ok(ChainPosition::after(&link, hash))
     }
 
     /// The position before the object that covers a timestamp, by binary search.

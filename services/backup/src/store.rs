@@ -157,7 +157,7 @@ impl BackupStore {
                     if if_missing == IfMissing::Create {
                         files::create_directory(directory).map_err(|error| unusable(&error))?;
                     } else if !directory.is_dir() {
-                        return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));
+                        return Err(Error::NoBackup(url.to_owned()));
                     }
                     // Reads and writes must agree, also if a symbolic link changes.
                     let directory = directory.canonicalize().map_err(|error| unusable(&error))?;

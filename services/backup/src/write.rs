@@ -16,7 +16,7 @@ use drachma_ledger::backup::chain::{
 use drachma_protocol::ids::{ClusterId, ShardId};
 use drachma_protocol::message::changes::{KeysRequest, StreamOrigin};
 use drachma_protocol::message::cut::StateCheck;
-use drachma_protocol::model::{Change, Permission};
+use drachma_protocol::model::Change;
 use drachma_protocol::stream::ChangeWindow;
 use drachma_protocol::time::{Date, Timestamp};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ pub(crate) const WINDOW_BYTES: usize = 16 << 20;
 const OBJECT_BYTES: usize = 8 << 20;
 /// How long changes wait for their object.
 const OBJECT_PERIOD: Duration = Duration::from_secs(10);
-/// The time between the checks of a continuous backup.
+/// The time between the checks of a continuous backup. On an idle cluster, only they show that the writer is alive.
 const CHECK_PERIOD: Duration = Duration::from_secs(3600);
 /// The timeout of a check, which reads all accounts and keys.
 const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
@@ -57,15 +57,28 @@ const MAX_KEY_SCANS: u32 = 10;
 const PROBE: KeysRequest = KeysRequest { shard: ShardId(0), from: None, watermark: Timestamp(0) };
 
 impl Backup {
-    /// Opens the backup of a cluster for writing, and creates it if the location is empty.
+    /// Creates the backup of a cluster. Only a person can know that an empty location is meant to be new, and is not an
+    /// unmounted volume or an emptied bucket, so [`Backup::resume`] never falls back to this.
     ///
     /// # Errors
-    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or
-    /// damaged object; if the store overwrites objects; those of [`Backup::open`].
+    /// If the user may not read everything; if the location has a backup; if the store fails, or overwrites objects.
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
         client.shard_keys(PROBE, None).await?;
         let origin = client.origin(None).await?;
         Backup::create_in(BackupStore::open(url, key, IfMissing::Create)?, client.cluster(), origin).await
+    }
+
+    /// Opens the existing backup of a cluster for writing.
+    ///
+    /// # Errors
+    /// If the user may not read everything; if the location has another cluster's backup, or one with a missing or
+    /// damaged object; if the store overwrites objects; those of [`Backup::open`].
+    pub async fn resume(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
+        let backup = Backup::resume_in(BackupStore::open(url, key, IfMissing::Fail)?, client.cluster()).await?;
+        let Err(error) = client.shard_keys(PROBE, None).await else { return Ok(backup) };
+        // One group that does not respond must not keep the others from hearing of their losses.
+        let is_lost = LogMarks::new(&backup.last).compare(client).await;
+        Err(if is_lost { Error::Diverged(backup.store.url) } else { error.into() })
     }
 
     pub(crate) async fn create_in(
@@ -73,12 +86,24 @@ impl Backup {
         cluster: ClusterId,
         origin: StreamOrigin,
     ) -> Result<Backup, Error> {
-        let last = store.last_number().await?;
-        if last == 0 && store.get(0).await?.is_none() {
-            let header = BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin };
-            store.create(0, &store.seal(&header)?).await?;
+        if store.last_number().await? > 0 || store.exists(0).await? {
+            return Err(Error::Exists(store.url));
         }
-        let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.object_url(0)))?;
+        let header = store.seal(&BackupHeader { id: u128::from_le_bytes(random()?), cluster, origin })?;
+        // After a lost response, the object that is in the way may be this call's own.
+        if !store.create(0, &header).await? && store.get(0).await? != Some(header) {
+            return Err(Error::Exists(store.url));
+        }
+        Backup::resume_in(store, cluster).await
+    }
+
+    pub(crate) async fn resume_in(store: BackupStore, cluster: ClusterId) -> Result<Backup, Error> {
+        let last = store.last_number().await?;
+        let bytes = match store.get(0).await? {
+            Some(bytes) => bytes,
+            None if last == 0 => return Err(Error::NoBackup(store.url)),
+            None => return Err(Error::Missing(store.object_url(0))),
+        };
         let mut backup = Backup::from_header(store, &bytes)?;
         let url = backup.store.url.clone();
         if backup.cluster() != cluster {
@@ -132,7 +157,7 @@ impl Backup {
         self.report_progress(0, 0, None);
         if follows {
             self.store.retry_timeout = Duration::MAX;
-            // `create` has just looked for missing objects.
+            // `resume` has just looked for missing objects.
             self.store.activity.send_modify(|activity| activity.intact_at = Some(SystemTime::now()));
             return tokio::select! {
                 Err(error) = scan.run() => Err(error),
@@ -148,7 +173,7 @@ impl Backup {
         }
     }
 
-    /// Writes, and meanwhile compares the groups' logs with the marks if the user is an operator.
+    /// Writes, and meanwhile compares the groups' logs with the marks.
     async fn write(
         &mut self,
         client: &Client,
@@ -156,12 +181,8 @@ impl Backup {
         follows: bool,
         stop: impl Future<Output = ()>,
     ) -> Result<bool, Error> {
-        let marks = LogMarks::new(&self.last.marks);
+        let marks = LogMarks::new(&self.last);
         self.next_marks = marks.clone();
-        // If no node responds now, the nodes will refuse the comparisons of a user who is no operator.
-        if client.grant(RETRY_PAUSE).await.is_ok_and(|grant| !grant.has(Permission::Operate)) {
-            return self.write_changes(client, users, follows, stop).await;
-        }
         let diverged = Error::Diverged(self.store.url.clone());
         if marks.compare(client).await {
             return Err(diverged);
@@ -213,8 +234,7 @@ impl Backup {
     /// Moves the end past the objects of other writers.
     async fn skip_to_end(&mut self) -> Result<(), Error> {
         while let Some(StoredLink { link, hash, .. }) = self.read_link(self.last.number + 1).await? {
-            self.last =
-                ChainPosition { number: link.number, hash, tip: link.tip, users_at: link.users_at, marks: link.marks };
+            self.last = ChainPosition::after(&link, hash);
         }
         self.report_progress(0, 0, None);
         Ok(())
@@ -222,22 +242,24 @@ impl Backup {
 
     /// Stores the next object, and returns its size; `None` if another writer was first.
     pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &BackupTip) -> Result<Option<usize>, Error> {
-        self.append_link(parts, tip, None, None).await
+        self.append_link(parts, tip, None, None, None).await
     }
 
     /// Stores an object that has only these users. False if another writer was first.
     pub(crate) async fn append_users(&mut self, users: &KnownUsers) -> Result<bool, Error> {
         let tip = self.last.tip.clone();
-        Ok(self.append_link(Vec::new(), &tip, users.to_saved(), users.confirmed).await?.is_some())
+        Ok(self.append_link(Vec::new(), &tip, users.to_saved(), users.confirmed, None).await?.is_some())
     }
 
     /// `users` are given if they have changed. `confirmed` is about the newest users, in whichever object they are.
+    /// `current_at` is given if the parts have caught up with the cluster.
     async fn append_link(
         &mut self,
         parts: Vec<Bytes>,
         tip: &BackupTip,
         users: Option<SavedUsers>,
         confirmed: Option<Date>,
+        current_at: Option<Date>,
     ) -> Result<Option<usize>, Error> {
         let number = self.last.number + 1;
         let previous = self.last.hash.clone();
@@ -245,8 +267,7 @@ impl Backup {
             Some(_) => Some(UsersLocation { object: number, confirmed }),
             None => self.last.users_at.map(|last| UsersLocation { confirmed: last.confirmed.max(confirmed), ..last }),
         };
-        let marks = self.next_marks.to_vec();
-        let bytes = self.store.seal(&BackupLink {
+        let link = BackupLink {
             backup: self.header.id,
             number,
             previous,
@@ -254,19 +275,25 @@ impl Backup {
             parts,
             users_at,
             users,
-            marks: marks.clone(),
-        })?;
+            marks: self.next_marks.marks(),
+            proofs: self.next_marks.proofs(),
+            current_at: current_at.or(self.last.current_at),
+        };
+        let bytes = self.store.seal(&link)?;
         if !self.store.create(number, &bytes).await? {
             return Ok(None);
         }
-        self.last = ChainPosition { number, hash: hash_of(&bytes), tip: tip.clone(), users_at, marks };
+        self.last = ChainPosition::after(&link, hash_of(&bytes));
         Ok(Some(bytes.len()))
     }
 
     /// Reports stored changes. The end of an idle cluster's backup does not move, so `current_at` may be later.
     fn report_progress(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
-        let end =
-            (self.last.number > 0).then(|| (UNIX_EPOCH + Duration::from_nanos(self.end().0)).min(SystemTime::now()));
+        let end = (self.last.number > 0).then(|| Duration::from_nanos(self.end().0));
+        let stored = self.last.current_at.map(|date| Duration::from_micros(date.0));
+        // A date in the future says nothing, and would make a writer that is far behind look current.
+        let times = end.into_iter().chain(stored).map(|since| UNIX_EPOCH + since);
+        let end = times.filter(|time| *time <= SystemTime::now()).max();
         self.store.activity.send_modify(|activity| {
             activity.changes += changes;
             activity.bytes += bytes as u64;
@@ -274,6 +301,10 @@ impl Backup {
             activity.last = self.last.number;
         });
     }
+}
+
+fn date_of(time: SystemTime) -> Date {
+    Date(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64)
 }
 
 #[derive(Eq, PartialEq)]
@@ -363,7 +394,7 @@ impl<'a> WriterRun<'a> {
     /// which ends the run unless it follows the cluster.
     async fn run(&mut self) -> Result<WriterOutcome, Error> {
         let mut check = None::<StateCheck>;
-        let mut next_check = Instant::now();
+        let mut checked_at = None::<SystemTime>;
         let mut stored_at = Instant::now();
         loop {
             // Read on, but not past the cut of a pending check, which belongs exactly there in the chain.
@@ -386,7 +417,7 @@ impl<'a> WriterRun<'a> {
             }
 
             if is_checked && self.follows {
-                next_check = Instant::now() + CHECK_PERIOD;
+                checked_at = Some(SystemTime::now());
             } else if is_checked && self.tip.has_keys_at(self.tip.end) {
                 return Ok(WriterOutcome::Done);
             } else if is_checked && self.scans >= MAX_KEY_SCANS {
@@ -398,7 +429,9 @@ impl<'a> WriterRun<'a> {
 
             // The writer has caught up, so there is time for a check or for a scan of the keys.
             let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
-            if (has_keys || self.scans >= MAX_KEY_SCANS) && Instant::now() >= next_check {
+            // The backup's age is measured by the wall clock, so a step of that clock makes a check due, too.
+            let is_recent = checked_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < CHECK_PERIOD));
+            if (has_keys || self.scans >= MAX_KEY_SCANS) && !is_recent {
                 check = self.check().await?;
             } else if is_quiet && has_keys {
                 tokio::time::sleep(IDLE_PAUSE).await;
@@ -483,8 +516,7 @@ impl<'a> WriterRun<'a> {
     /// Takes a check, and lets the stream stop at its cut.
     async fn check(&mut self) -> Result<Option<StateCheck>, Error> {
         // Moves the dates of quiet groups, so that reports as of now can use the backup. Nothing else depends on it.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let _ = self.client.cut(Some(Date(now.as_micros() as u64)), TIMEOUT).await;
+        let _ = self.client.cut(Some(date_of(SystemTime::now())), TIMEOUT).await;
         self.read().await?;
         let check = self.backup.leaders_result(self.client.check(CHECK_TIMEOUT).await).await?;
         self.changes.stop_at(check.as_ref().map(|check| check.cut));
@@ -511,7 +543,9 @@ impl<'a> WriterRun<'a> {
         }
         // Without parts the object ends where the last one did: windows without rows stay in the draft.
         let tip = if self.draft.finished.is_empty() { self.backup.last.tip.clone() } else { self.tip.clone() };
-        let appended = self.backup.append_link(self.draft.finished.clone(), &tip, changed, users.confirmed).await?;
+        let current_at = self.draft.current_at.filter(|_| !self.draft.finished.is_empty()).map(date_of);
+        let parts = self.draft.finished.clone();
+        let appended = self.backup.append_link(parts, &tip, changed, users.confirmed, current_at).await?;
         let Some(size) = appended else { return Ok(false) };
         self.stored_users = users;
         if self.draft.finished.is_empty() {

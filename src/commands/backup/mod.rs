@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand};
 use drachma_admin::count;
-use drachma_backup::{Backup, BackupActivity, KnownUsers, VerificationReport, moment};
+use drachma_backup::{Backup, BackupActivity, BackupAge, KnownUsers, VerificationReport, moment};
 use drachma_client::ChangeCursor;
 use drachma_client::books::Amount;
 use drachma_formats::bytes::to_hex;
@@ -21,7 +21,9 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use self::users::{UNCONFIRMED, UserWatch};
-use crate::cli::backups::{warn_of_late_postings, warn_of_wrong_closings, with_interruptible_progress, with_progress};
+use crate::cli::backups::{
+    MaxAge, describe_age, warn_of_late_postings, warn_of_wrong_closings, with_interruptible_progress, with_progress,
+};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
@@ -48,6 +50,9 @@ pub(crate) struct BackupArgs {
     /// A directory, or s3://BUCKET/PREFIX
     #[arg(required = true, value_parser = crate::cli::files::location)]
     url: Option<String>,
+    /// Begin a new backup; fails if there is one. Without it, the backup must exist
+    #[arg(long)]
+    create: bool,
     /// Keep running, and store new changes every 10 seconds
     #[arg(long)]
     follow: bool,
@@ -72,6 +77,9 @@ enum BackupCommand {
         /// The encryption key of OLD; required if OLD is encrypted, even with the same key
         #[arg(long, value_name = "FILE", requires = "covers")]
         old_key: Option<PathBuf>,
+        /// Fail if the backup's end is older than this; `off` accepts any age [default: 1d]
+        #[arg(long, value_name = "DURATION|off", value_parser = MaxAge::parse)]
+        max_age: Option<MaxAge>,
     },
     /// Build a new cluster's data from a backup, or keep a standby
     Restore(Box<restore::RestoreArgs>),
@@ -84,27 +92,35 @@ enum BackupCommand {
 /// # Errors
 /// If the backup cannot be written, or is not correct.
 pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
-    let has_write_options = args.follow || args.metrics.is_some();
+    let has_write_options = args.create || args.follow || args.metrics.is_some();
     match (&args.command, &args.url) {
         (None, Some(word)) if GUESSED_COMMANDS.contains(&word.as_str()) && !Path::new(word).is_dir() => {
             Err(Failure::usage(format!("`backup` has no subcommand `{word}`")).hint(format!(
-                "`drachma backup verify URL` shows what a backup has. To back up into a new directory, write ./{word}"
+                "`drachma backup URL --create` begins a backup, and `drachma backup verify URL` shows what one has. \
+                 For a new directory of this name, write ./{word}"
             )))
         }
+        // Under a supervisor, this would begin a new backup whenever the location looks empty.
+        (None, Some(url)) if args.create && args.follow => Err(Failure::usage("--create cannot be used with --follow")
+            .hint(format!("run `drachma backup {url} --create` once, and then start --follow without it"))),
         (None, Some(url)) => {
             run_connected(globals, async |context| context.explaining_refusal(write(url, &args, context)).await)
         }
         (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
         (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
-        (Some(BackupCommand::Verify { url, covers, old_key }), None) if !has_write_options => block_on(async {
-            let backup = Backup::open(url, args.key.as_deref()).await?;
-            let old = match covers {
-                Some(url) => Some(open_old(url, old_key.as_deref()).await?),
-                None => None,
-            };
-            verify(&backup, old.as_ref(), globals.output).await
-        }),
-        _ => Err(Failure::usage("write the subcommand directly after `backup`, and without --follow or --metrics")),
+        (Some(BackupCommand::Verify { url, covers, old_key, max_age }), None) if !has_write_options => {
+            block_on(async {
+                let backup = Backup::open(url, args.key.as_deref()).await?;
+                let old = match covers {
+                    Some(url) => Some(open_old(url, old_key.as_deref()).await?),
+                    None => None,
+                };
+                verify(&backup, old.as_ref(), *max_age, globals.output).await
+            })
+        }
+        _ => Err(Failure::usage(
+            "write the subcommand directly after `backup`, and without --create, --follow or --metrics",
+        )),
     }
 }
 
@@ -116,15 +132,18 @@ async fn open_old(url: &str, key: Option<&Path>) -> Result<Backup, Failure> {
     }
 }
 
-async fn verify(backup: &Backup, old: Option<&Backup>, format: Format) -> Outcome {
+async fn verify(backup: &Backup, old: Option<&Backup>, max_age: Option<MaxAge>, format: Format) -> Outcome {
+    // Verifying may take hours, in which the backup's writer goes on.
+    let age = backup.age();
     let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify_covering(old)).await?;
-    let exit = print(backup, old, &verified, &backup.users().await?, format)?;
+    let exit = print(backup, old, age, &verified, &backup.users().await?, format)?;
     if old.is_some_and(|old| old.cluster() != backup.cluster()) {
         output::remark(
             "warning: only the ledger is covered. The cluster was restored since the old backup, and keys are not \
              compared. Keep the old backup if that restore has left out any keys or account metadata",
         );
     }
+    MaxAge::check(max_age, age)?;
     if !verified.are_closings_right() {
         return Err(Failure::failed("the figures of a closed period have changed")
             .hint("the backup can be restored all the same"));
@@ -132,11 +151,24 @@ async fn verify(backup: &Backup, old: Option<&Backup>, format: Format) -> Outcom
     Ok(exit)
 }
 
+async fn open_for_writing(url: &str, args: &BackupArgs, context: &Context) -> Result<Backup, Failure> {
+    if args.create {
+        return Ok(Backup::create(&context.client, url, args.key.as_deref()).await?);
+    }
+    Backup::resume(&context.client, url, args.key.as_deref()).await.map_err(|error| match error {
+        drachma_backup::Error::NoBackup(_) => Failure::from(error).hint(
+            "if there was one, check the location and its mount, and find out what has deleted it. To begin a new \
+             backup, run the command once with --create instead of any --follow",
+        ),
+        _ => Failure::from(error),
+    })
+}
+
 /// Creates or extends a backup, together with the cluster's access list.
 async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
     let user_watch = UserWatch::new(context.client.clone());
     let mut was_confirmed = user_watch.begin(context.timeout).await?;
-    let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
+    let mut backup = open_for_writing(url, args, context).await?;
     // If the backup has a newer list than the cluster, the first confirmation was of another list.
     if user_watch.resume(backup.users().await?) && was_confirmed {
         was_confirmed = user_watch.begin(context.timeout).await?;
@@ -166,8 +198,9 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
 
     let BackupActivity { changes, bytes, alarm, .. } = activity.borrow().clone();
     if !is_done && !args.follow {
+        let option = if args.create { ", without --create," } else { "" };
         output::remark(format!(
-            "Interrupted after storing {changes} changes; run the command again to finish the backup"
+            "Interrupted after storing {changes} changes; run the command again{option} to finish the backup"
         ));
         return Ok(Exit::Interrupted);
     }
@@ -211,6 +244,7 @@ fn metrics(activity: &BackupActivity, has_users: bool, began: SystemTime) -> Str
 fn print(
     backup: &Backup,
     old: Option<&Backup>,
+    age: BackupAge,
     verified: &VerificationReport,
     saved: &KnownUsers,
     format: Format,
@@ -244,6 +278,10 @@ fn print(
         let ledgers: Vec<_> = rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())).collect();
         let periods: Vec<_> =
             periods.iter().map(|(from, to)| json!({ "from": cursor(*from), "to": cursor(*to) })).collect();
+        let (current_at, age_seconds) = match age {
+            BackupAge::Known { end, age } => (Some(drachma_formats::date::show(end.0)), Some(age.as_secs())),
+            BackupAge::Future(_) | BackupAge::Empty => (None, None),
+        };
         output::json_line(&json!({
             "cluster": backup.cluster().to_string(),
             "objects": objects,
@@ -251,6 +289,8 @@ fn print(
             "checks": checks,
             "checked": checked.map(cursor),
             "cursor": cursor(end),
+            "current_at": current_at,
+            "age_seconds": age_seconds,
             "hash": hash,
             "ledgers": ledgers,
             "periods": periods,
@@ -293,6 +333,7 @@ fn print(
             ));
         }
     }
+    lines.push(format!("age         it {}", describe_age(age)));
     lines.push(format!("users       {}", users::describe(saved)));
     lines.extend([format!("cursor      {}", cursor(end)), format!("last hash   {hash}")]);
     output::line(lines.join("\n"))?;

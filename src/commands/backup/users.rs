@@ -15,6 +15,7 @@ use drachma_tls::files::{self, Protection};
 use drachma_tls::{AccessText, Directory, Domain};
 use tokio::sync::watch;
 
+use crate::cli::backups::rough_duration;
 use crate::cli::context::refused_identity;
 use crate::cli::exit::Failure;
 use crate::cli::output;
@@ -121,12 +122,7 @@ impl UserWatch {
 pub(super) fn describe(users: &KnownUsers) -> String {
     let Some(list) = &users.list else { return "no access list".to_owned() };
     let Some(confirmed) = users.confirmed else { return format!("access list {}, of unknown age", list.version) };
-    let age = match now().0.saturating_sub(confirmed.0) / 1_000_000 {
-        seconds @ ..120 => count(seconds, "second"),
-        seconds @ 120..7_200 => count(seconds / 60, "minute"),
-        seconds @ 7_200..172_800 => count(seconds / 3_600, "hour"),
-        seconds => count(seconds / 86_400, "day"),
-    };
+    let age = rough_duration(Duration::from_micros(now().0.saturating_sub(confirmed.0)));
     format!("access list {}, as of {} ({age} ago)", list.version, date::show(confirmed.0))
 }
 

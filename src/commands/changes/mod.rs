@@ -20,6 +20,7 @@ use serde::Serialize;
 
 use crate::cli::accounts::{AccountTarget, LedgerArg, not_in_backup};
 use crate::cli::action::{Action, Requires};
+use crate::cli::backups::warn_if_stale;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
 use crate::cli::{Context, block_on};
@@ -323,6 +324,7 @@ fn refused(error: CursorError) -> Failure {
 /// changes of keys that are asked for; 3 if its store does not respond.
 pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
     let backup = Backup::open(url, args.key.as_deref()).await?;
+    warn_if_stale(backup.age());
     let cluster = backup.cluster();
     let end = ChangeCursor::before(cluster, backup.end());
     let from = match args.from {

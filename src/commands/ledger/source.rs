@@ -12,7 +12,7 @@ use drachma_protocol::stream::ChangeCursor;
 
 use crate::cli::accounts::not_in_backup;
 use crate::cli::advice::IMPORTED_LATER;
-use crate::cli::backups::{warn_of_late_postings, with_interruptible_progress};
+use crate::cli::backups::{warn_if_stale, warn_of_late_postings, with_interruptible_progress};
 use crate::cli::dates::DatesArg;
 use crate::cli::exit::Failure;
 use crate::cli::{Context, output, rights};
@@ -100,6 +100,9 @@ impl BackupSourceArgs {
         let mut source = match (&self.backup, context) {
             (Some(url), _) => {
                 let backup = Backup::open(url, self.key.as_deref()).await?;
+                if matches!(as_of, AsOf::Cursor(None)) {
+                    warn_if_stale(backup.age());
+                }
                 with_interruptible_progress(backup.activity(), "verified", ExportSource::of_backup(backup, as_of))
                     .await?
             }

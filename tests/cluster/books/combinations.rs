@@ -145,7 +145,7 @@ fn payments_holds_captures_releases_and_reversals_combine_with_every_feature() {
     closings(&table);
     cluster.run_cli(0, "cluster audit");
     let url = cluster.scratch.path("backup");
-    cluster.run_cli(0, &format!("backup {url}"));
+    cluster.run_cli(0, &format!("backup {url} --create"));
     cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"late_transactions\":0");
 }
 

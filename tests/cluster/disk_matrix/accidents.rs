@@ -51,7 +51,7 @@ impl Trial<'_> {
             } else {
                 self.books.check_refusal()?;
             }
-            self.command(&format!("backup full-{has_restarted}"))
+            self.command(&format!("backup full-{has_restarted} --create"))
                 .map_err(|output| (TrialOutcome::GroupDown, output))?;
             self.check_processes()?;
             if !has_restarted {

@@ -254,7 +254,7 @@ impl Trial<'_> {
             })?;
             self.books.check()?;
         }
-        self.command("backup saved").map_err(|output| (TrialOutcome::GroupDown, output))?;
+        self.command("backup saved --create").map_err(|output| (TrialOutcome::GroupDown, output))?;
         self.command("backup verify saved").map_err(|output| (TrialOutcome::WrongAnswer, output))?;
         let sums = self.command("ledger trial-balance --ledger PTS --backup saved --output json");
         match sums.map_err(|output| (TrialOutcome::WrongAnswer, output))? {

@@ -145,7 +145,7 @@ fn only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up(clust
     api.get("/v1/ledgers/HUGE/trial-balance")
         .assert_status(200)
         .has(json!({"debits": sum, "credits": sum, "balance": "0"}));
-    cluster.run_cli(0, "backup huge");
+    cluster.run_cli(0, "backup huge --create");
     for source in ["", " --backup huge"] {
         cluster.assert_cli(0, &format!("ledger trial-balance --ledger HUGE{source}"), sum);
     }

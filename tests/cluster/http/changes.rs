@@ -96,7 +96,7 @@ fn cursors_of_lost_changes_are_refused(cluster: &mut TestCluster, api: &Api) {
     {
         cluster.assert_cli(2, &line, "old disks");
     }
-    cluster.run_cli(0, "backup again");
+    cluster.run_cli(0, "backup again --create");
     for command in ["changes --backup again --from", "backup restore again --prepare again.toml --cursor"] {
         cluster.assert_cli(2, &format!("{command} {}", lost[0]), "old disks");
     }
@@ -143,7 +143,7 @@ fn an_unreadable_transaction_is_reported_and_can_be_skipped() {
 #[test]
 fn a_cursor_beyond_the_restored_cut_is_refused() {
     let old = TestCluster::with_http("http-ancestor", &configuration(1, &[&[1], &[1]]));
-    old.run_cli(0, "backup saved");
+    old.run_cli(0, "backup saved --create");
     old.scratch.file("shape.toml", &configuration(1, &[&[1], &[1]]));
     old.scratch.run_line(0, "--config shape.toml backup restore saved --prepare new.toml");
     let prepared = std::fs::read_to_string(old.scratch.path("new.toml")).unwrap();
@@ -355,7 +355,7 @@ fn dropped_changes_of_keys_are_reported(cluster: &TestCluster, api: &Api) {
 fn a_flood_of_key_changes_costs_no_other_tenant_its_stream_or_its_restore_point(cluster: &TestCluster, api: &Api) {
     let users = ["good --role poster --names good --keys good", "evil --role poster --names evil --keys evil"];
     let [good, evil] = cluster.tokens(users).map(|token| api.as_user(&token));
-    cluster.run_cli(0, "backup b");
+    cluster.run_cli(0, "backup b --create");
     let from = now(api);
     good.pay("good:1", &json!({"writes": [{"key": "good/order", "put": "paid"}]})).assert_status(201);
     for (round, text) in ["x".repeat(30_000).as_str(), "x", "x", "x"].into_iter().enumerate() {

@@ -86,12 +86,12 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
             || find_markers(&directory(node).join("snapshots")).iter().any(|(marker, _)| *marker == VALUE);
         wait_until("the markers are in the files", || has_snapshot() && has_all_markers(&directory(node)));
     }
-    cluster.run_cli(0, "backup old");
+    cluster.run_cli(0, "backup old --create");
 
     api.pay("address:2", &json!({"writes": [{"key": key, "delete": true}]})).assert_status(201);
     api.pay("document:2", &metadata("")).assert_status(201);
     let deleted = drachma_formats::date::now();
-    cluster.run_cli(0, "backup early");
+    cluster.run_cli(0, "backup early --create");
     assert!(
         has_all_markers(&data) && has_all_markers(&cluster.scratch.0.join("early")),
         "deleting alone erases nothing"
@@ -123,7 +123,7 @@ fn a_deleted_value_leaves_every_file_stream_and_new_backup() {
         let has = |marker: &str| page.contains(marker) || page.contains(&BASE64_STANDARD.encode(marker));
         assert!(page.contains("document:2") && !MARKERS.into_iter().any(has), "{page}");
     }
-    cluster.run_cli(0, "backup new");
+    cluster.run_cli(0, "backup new --create");
     cluster.run_cli(0, "backup verify new");
     assert_eq!([find_markers(&data), find_markers(&cluster.scratch.0.join("new"))], [[], []]);
     assert!(has_all_markers(&cluster.scratch.0.join("old")), "existing backups keep everything");

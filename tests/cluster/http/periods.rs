@@ -131,7 +131,7 @@ fn closing_entries_leave_the_profit_in_the_cluster_and_in_its_backup() {
 
     cluster.assert_cli(0, "cluster audit", "clean");
     let url = cluster.scratch.path("backup");
-    cluster.run_cli(0, &format!("backup {url}"));
+    cluster.run_cli(0, &format!("backup {url} --create"));
     cluster.assert_cli(0, &format!("backup verify {url} --output json"), "\"wrong_closings\":0");
     cluster.assert_cli(0, &format!("ledger report --ledger EUR --until 2020-11-01 --as csv --backup {url}"), sales);
     cluster.assert_cli(0, &format!("ledger report --ledger EUR --as csv --backup {url}"), all_sales);

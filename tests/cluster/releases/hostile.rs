@@ -132,7 +132,7 @@ fn read_with_commands(cluster: &TestCluster) {
         &holds,
         "account holds --ledger 1",
         "ledger export live --as jsonl",
-        "backup saved",
+        "backup saved --create",
         "backup verify saved",
     ];
     let sums = ["", " --backup saved"].map(|source| format!("ledger trial-balance --ledger {ledger}{source}"));

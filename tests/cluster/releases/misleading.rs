@@ -92,7 +92,8 @@ fn misleading_rows_of_an_old_backup_stop_no_reader() {
     only_stored_outcomes_remain(&cluster);
 
     // The move leaves copies of the rows behind, and brings the sides of some together.
-    for line in ["account move 11 g1", "cluster audit", "backup backup", "backup verify backup", "ledger export books"]
+    for line in
+        ["account move 11 g1", "cluster audit", "backup backup --create", "backup verify backup", "ledger export books"]
     {
         cluster.run_cli(0, line);
     }
@@ -110,7 +111,7 @@ fn misleading_rows_of_an_old_backup_stop_no_reader() {
     let restored = restore(&cluster.scratch.path("backup"), &configuration(1, &[&[1]]).replace("g2", "g1"));
     restored.run_cli(0, "cluster audit");
     restored.must_commit(capture(0x300, transfer(0xb2, 1, 2, 1), None));
-    for line in ["backup again", "backup verify again"] {
+    for line in ["backup again --create", "backup verify again"] {
         restored.run_cli(0, line);
     }
     assert_eq!(history(&restored, "")[..all.len()], all);

@@ -168,7 +168,7 @@ impl Release {
             cluster.run_cli(0, &format!("{command} {}", backups.path("plain")));
         }
         // The move has changed no row of the stream.
-        cluster.run_cli(0, "backup rotated");
+        cluster.run_cli(0, "backup rotated --create");
         cluster.run_cli(0, &format!("backup verify rotated --covers {}", backups.path("plain")));
     }
 
@@ -180,8 +180,9 @@ impl Release {
             let output = backups.run(words);
             assert!(output.status.success(), "{words:?}: {output:?}");
         };
-        succeeds(&["backup", "verify", &backups.path("plain")]);
-        succeeds(&["backup", "verify", &url, "--key", &key]);
+        succeeds(&["backup", "verify", &backups.path("plain"), "--max-age", "off"]);
+        succeeds(&["backup", "verify", &url, "--key", &key, "--max-age", "off"]);
+        backups.assert_line(1, "backup verify plain --max-age 1ms", "--max-age is 1ms");
         let cluster = restore(&format!("{url} --key {key}"), &configuration(1, &[&[1], &[1]]));
         let api = Api::new(&cluster);
         await_expiry(&api, OVERDUE);
@@ -189,7 +190,7 @@ impl Release {
         self.replay(FOLLOW_UPS, &cluster, &api);
         cluster.run_cli(0, "cluster audit");
         // The restore has kept every field of every row.
-        cluster.run_cli(0, "backup rotated");
+        cluster.run_cli(0, "backup rotated --create");
         cluster.assert_cli(0, &format!("backup verify rotated --covers {url} --old-key {key}"), "only the ledger");
     }
 

@@ -213,8 +213,8 @@ fn record_cluster(release: &Release) {
     api.pay(OVERDUE, &hold).assert_status(201);
     let backups = ScratchDir::new("backups");
     let key = backups.file("key", &"0f".repeat(32));
-    cluster.run_cli(0, &format!("backup {}", backups.path("plain")));
-    cluster.run_cli(0, &format!("backup {} --key {key}", backups.path("encrypted")));
+    cluster.run_cli(0, &format!("backup {} --create", backups.path("plain")));
+    cluster.run_cli(0, &format!("backup {} --create --key {key}", backups.path("encrypted")));
     write(release, DATA_ONLY, unfinished::stop_halfway(&mut cluster, &api).into_iter().chain(unsaved));
     cluster.local.stop_all().unwrap();
     assert!(started_at.elapsed() < LAST_HOLD, "the last hold has expired too early; try again on an idle machine");

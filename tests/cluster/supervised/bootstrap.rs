@@ -239,7 +239,7 @@ fn init_takes_only_founders_with_the_same_finished_restore() {
     let nodes = ALL.map(|node| site.boot(node, "data"));
     site.run("cluster init");
     site.pay(1, "");
-    site.run("backup saved");
+    site.run("backup saved --create");
     site.run("backup restore saved --prepare early.toml --into new");
     site.pay(2, "");
     site.run("backup saved");

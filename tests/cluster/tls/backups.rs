@@ -1,14 +1,21 @@
-//! The users in backups: no restore or recovery revives a revoked token or certificate.
+//! The users in backups: no restore or recovery revives a revoked token or certificate. And the rights of a backup's
+//! own user.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::process::Command;
 
+use drachma::local::data;
 use drachma_client::Status;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::log::proof::MarkProof;
+use drachma_protocol::message::members::ClaimsCall;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_tls::files;
 
 use super::access::status;
 use super::{N1, one_node};
-use crate::support::{TestCluster, configuration, content, text, transfer, wait_until};
+use crate::support::{TIMEOUT, TestCluster, configuration, content, text, transfer, wait_until};
 
 /// A cluster that has made a payment, and three tokens of one user.
 fn start_cluster(name: &str) -> (TestCluster, [String; 3]) {
@@ -48,8 +55,8 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
     old.add_users(&["copier --role backup", "viewer --role reader --keys all"]);
     let backup = format!("{} --key {}", old.scratch.path("saved"), old.scratch.file("key", &"7".repeat(64)));
     let as_user = |user| format!("backup {backup} --identity {}", old.identity(user).display());
-    old.assert_cli(1, &as_user("viewer"), "needs the role backup");
-    old.run_cli(0, &as_user("copier"));
+    old.assert_cli(1, &(as_user("viewer") + " --create"), "needs the role backup");
+    old.run_cli(0, &(as_user("copier") + " --create"));
     let outdated = prepare(&old, &backup).1.unwrap();
 
     let objects = || content(&old.scratch.0.join("saved"));
@@ -75,19 +82,56 @@ fn a_restore_to_an_earlier_moment_has_the_newest_users_of_a_continuous_backup() 
 }
 
 #[test]
+fn the_role_backup_stops_a_group_that_went_back_but_no_healthy_one() {
+    const G1: GroupId = GroupId(1);
+    let (mut cluster, _) = start_cluster("backup-role");
+    cluster.add_users(&["copier --role backup", "viewer --role reader --keys all"]);
+    let backup = format!("backup saved --identity {}", cluster.identity("copier").display());
+    let ask = |cluster: &TestCluster, user: &str, call: OperatorCall| {
+        cluster.block_on(cluster.client_as(user).operator(N1, G1, call, TIMEOUT))
+    };
+
+    let status = || OperatorCall::ReplicaStatus(NoArguments {});
+    assert!(ask(&cluster, "viewer", status()).is_err());
+    let Ok(OperatorAnswer::ReplicaStatus(shown)) = ask(&cluster, "copier", status()) else { panic!("no status") };
+    let mut forged: MarkProof = *shown.proof.unwrap();
+    forged.mark.length = forged.mark.length.plus(1000);
+    let claim = ClaimsCall { of_backup: Some(forged.mark), proof: Some(forged.into()), ..ClaimsCall::default() };
+    assert!(ask(&cluster, "copier", OperatorCall::Claims(claim)).is_err());
+    assert!(cluster.replica(N1, 1).claims.all().is_empty());
+
+    let disk = data::directory(cluster.local.data(), N1);
+    let copy = cluster.scratch.0.join("copy");
+    cluster.local.stop_all().unwrap();
+    assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
+    cluster.start_all();
+    cluster.run_cli(0, "transfer 1 2 1");
+    cluster.run_cli(0, &format!("{backup} --create"));
+    cluster.local.stop_all().unwrap();
+    fs::remove_dir_all(&disk).unwrap();
+    fs::rename(&copy, &disk).unwrap();
+    cluster.start_all();
+
+    cluster.assert_cli(2, &backup, "old disks");
+    wait_until("the backup has stopped the group", || crate::disks::is_stopped(&cluster, N1, G1));
+    let dismissal = ClaimsCall { dismiss: *cluster.replica(N1, 1).claims, ..ClaimsCall::default() };
+    assert!(ask(&cluster, "copier", OperatorCall::Claims(dismissal)).is_err());
+}
+
+#[test]
 fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
     let plain = TestCluster::start("users-none", &configuration(1, &[&[1], &[1]]));
     plain.assert_cli(2, "backup list", "./list");
-    plain.run_cli(0, "backup ./list");
+    plain.run_cli(0, "backup ./list --create");
     plain.run_cli(0, "backup list");
-    plain.run_cli(0, "backup saved");
+    plain.run_cli(0, "backup saved --create");
     plain.assert_cli(0, "backup verify saved", "20000");
     plain.assert_cli(0, "backup verify saved", "no access list");
     let (output, prepared) = prepare(&plain, "saved");
     assert!(prepared.is_none() && output.contains("--access FILE"), "{output}");
 
     let (secure, _) = start_cluster("users-overridden");
-    secure.run_cli(0, "backup saved");
+    secure.run_cli(0, "backup saved --create");
     for cluster in [plain, secure] {
         let with_role = |role: &str| {
             let users = format!("[[user]]\nname = 'chosen'\nroles = ['{role}']\n");
@@ -103,7 +147,7 @@ fn a_file_overrides_the_list_and_is_required_for_a_backup_without_one() {
 #[test]
 fn a_recovery_takes_the_newest_users_that_survive_and_never_an_outdated_list() {
     let (mut cluster, tokens) = start_cluster("users-recovered");
-    cluster.run_cli(0, "backup earlier");
+    cluster.run_cli(0, "backup earlier --create");
     assert!(!prepare(&cluster, "earlier").0.contains("will admit these"));
     revoke(&cluster, &tokens);
     let output = prepare(&cluster, "earlier").0;

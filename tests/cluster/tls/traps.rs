@@ -92,9 +92,10 @@ fn a_removed_user_gets_a_clear_error_and_adding_it_again_keeps_its_revocations()
     cluster.run_cli(0, "transfer 1 2 1");
     let spawn =
         |line: &str| cluster.spawn(&format!("{line} --timeout 5s --identity {}", cluster.identity("copier").display()));
+    cluster.run_cli(0, "backup saved --create");
     let mut followers = [spawn("changes --follow --output json"), spawn("backup saved --follow")];
     std::io::Read::read_exact(followers[0].stdout.as_mut().unwrap(), &mut [0]).unwrap();
-    wait_until("the backup runs", || cluster.scratch.0.join("saved").exists());
+    wait_until("the backup runs", || cluster.scratch.0.join("saved/changes/000000000002").exists());
 
     cluster.edit_access(|list| list.rsplit_once("[[user]]").unwrap().0.to_owned());
     for follower in followers {

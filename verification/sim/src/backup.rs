@@ -56,6 +56,8 @@ impl Backup {
             users_at: None,
             users: None,
             marks: Vec::new(),
+            proofs: Vec::new(),
+            current_at: None,
         }));
         Ok(())
     }

@@ -5,6 +5,7 @@ mod rotation;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use drachma_ledger::backup::Verifier;
@@ -46,13 +47,13 @@ fn origin() -> StreamOrigin {
     StreamOrigin { layout: Layout::hash(2), accounts: 2, initial_balance: 10, ancestors: Vec::new() }
 }
 
+async fn create(directory: &TempDir) -> Result<Backup, Error> {
+    let store = BackupStore::open(url(directory.path()), None, IfMissing::Create)?;
+    Backup::create_in(store, ClusterId::tagged(1), origin()).await
+}
+
 async fn writer(directory: &TempDir) -> Result<Backup, Error> {
-    Backup::create_in(
-        BackupStore::open(url(directory.path()), None, IfMissing::Create)?,
-        ClusterId::tagged(1),
-        origin(),
-    )
-    .await
+    Backup::resume_in(BackupStore::open(url(directory.path()), None, IfMissing::Fail)?, ClusterId::tagged(1)).await
 }
 
 async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
@@ -64,7 +65,7 @@ async fn append(backup: &mut Backup, part: &BackupPart) -> bool {
 /// A backup with an object for each part.
 async fn write_backup(parts: &[BackupPart]) -> (TempDir, Backup) {
     let directory = tempfile::tempdir().unwrap();
-    let mut backup = writer(&directory).await.unwrap();
+    let mut backup = create(&directory).await.unwrap();
     for part in parts {
         assert!(append(&mut backup, part).await);
     }
@@ -265,6 +266,27 @@ async fn the_scan_reports_a_missing_object_until_it_is_back_and_checks_a_page_pe
     }
     fs::copy(other.path().join("founding"), bootstrap).unwrap();
     assert!(matches!(scan.run().await, Err(Error::Object { corruption: BackupCorruption::Foreign, .. })));
+}
+
+#[tokio::test]
+async fn a_location_that_looks_empty_is_not_continued_and_a_used_one_is_not_created() {
+    let (directory, _) = write_backup(&[changes(15, vec![paid(10, 1, 0)])]).await;
+    assert!(matches!(create(&directory).await, Err(Error::Exists(_))));
+    fs::remove_file(directory.path().join("founding")).unwrap();
+    assert!(matches!(create(&directory).await, Err(Error::Exists(_))), "a new header would hide the loss");
+    assert!(matches!(writer(&directory).await, Err(Error::Missing(_))));
+
+    fs::remove_dir_all(directory.path().join("changes")).unwrap();
+    assert!(matches!(writer(&directory).await, Err(Error::NoBackup(_))));
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+
+    let bucket = Arc::new(object_store::memory::InMemory::new());
+    let store = || BackupStore::open(".", None, IfMissing::Fail).unwrap().with_bucket(bucket.clone());
+    let cluster = ClusterId::tagged(1);
+    assert!(matches!(Backup::resume_in(store(), cluster).await, Err(Error::NoBackup(_))));
+    let created = Backup::create_in(store(), cluster, origin()).await.unwrap();
+    assert!(matches!(Backup::create_in(store(), cluster, origin()).await, Err(Error::Exists(_))));
+    assert_eq!(Backup::resume_in(store(), cluster).await.unwrap().id(), created.id());
 }
 
 #[tokio::test]

@@ -1,6 +1,5 @@
 //! Reading ahead, finding the end, and continuing a verification.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::ObjectStoreExt;

@@ -75,7 +75,11 @@ impl<'a> Destination<'a> {
     /// Continues the files up to the cut, and leaves them unfinished.
     pub(super) async fn update_standby(&self, backup: &Backup) -> Result<RestoreSummary, Failure> {
         let directory = self.lock()?;
-        let mut pass = Pass::begin(&directory, self.manifest(&directory, backup)?)?;
+        let manifest = self.manifest(&directory, backup)?;
+        if manifest.slot().is_none() {
+            output::remark(format!("{} has no standby yet, so this run reads the whole backup", self.data.display()));
+        }
+        let mut pass = Pass::begin(&directory, manifest)?;
         let update = async {
             let mut reader = pass.read(backup, self.source.cut).await?;
             let end = reader.position();

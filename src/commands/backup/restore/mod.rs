@@ -21,6 +21,7 @@ pub(super) use self::build::Destination;
 use self::cut::CutArgs;
 pub(super) use self::prepare::configuration;
 use super::users;
+use crate::cli::backups::{MaxAge, describe_age, warn_if_stale};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::{block_on, data_dir, output, settings};
@@ -48,6 +49,9 @@ pub(crate) struct RestoreArgs {
     /// Stop before finishing, so that a later run only adds the newer changes; needs no --prepare
     #[arg(long, requires = "into", conflicts_with = "prepare")]
     standby: bool,
+    /// With --standby, fail if the backup's end is older than this; `off` accepts any age [default: 1d]
+    #[arg(long, value_name = "DURATION|off", value_parser = MaxAge::parse)]
+    max_age: Option<MaxAge>,
     #[command(flatten)]
     cut: CutArgs,
     /// The new cluster's users, in the format of access.toml [default: the backup's newest access list]
@@ -83,6 +87,9 @@ pub(crate) fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
         return Err(Failure::usage("--access, --without-keys and --without-lost-keys belong to --prepare")
             .hint("the configuration that it writes keeps them"));
     }
+    if args.max_age.is_some() && !args.standby {
+        return Err(Failure::usage("--max-age belongs to --standby").hint("a restore accepts a backup of any age"));
+    }
     block_on(Box::pin(run(args, globals)))
 }
 
@@ -90,6 +97,7 @@ async fn run(args: &RestoreArgs, globals: &Globals) -> Outcome {
     let (backup, is_whole) = open(args).await?;
     let settings = settings(globals)?;
     if let Some(file) = &args.prepare {
+        announce_age(&backup);
         // The part that this version cannot read may have revocations.
         let saved = if is_whole { backup.users().await? } else { KnownUsers::default() };
         return prepare::prepare(args, &backup, &saved, settings, file, globals).await;
@@ -119,9 +127,18 @@ async fn run(args: &RestoreArgs, globals: &Globals) -> Outcome {
     let destination = Destination::new(&settings, &data, args.node)?;
     users::check_unchanged(&backup, &settings).await?;
     let backup = prepare::as_prepared(backup, &source).await?;
+    announce_age(&backup);
     let summary = destination.restore(&backup).await?;
     report::next_steps(&settings, &data, args.node);
     summary.map_or(Ok(Exit::Done), |summary| summary.print(globals.output))
+}
+
+/// An old backup may be all that is left, so its age never stops a restore.
+fn announce_age(backup: &Backup) {
+    let age = backup.age();
+    if !warn_if_stale(age) {
+        output::remark(format!("The backup {}", describe_age(age)));
+    }
 }
 
 async fn update_standby(
@@ -131,7 +148,12 @@ async fn update_standby(
     data: &Path,
     globals: &Globals,
 ) -> Outcome {
-    let cut = args.cut.find(backup, &args.url).await?;
+    let freshness = MaxAge::check(args.max_age, backup.age());
+    let cut = match args.cut.find(backup, &args.url).await {
+        Ok(cut) => cut,
+        // A dead backup also ends before `--at 24h`, and its age is the better explanation.
+        Err(failure) => return freshness.and(Err(failure)),
+    };
     let settings = Settings::parse(&configuration(template, backup, cut, RestoredKeys::All)?, template.origin())?;
     let summary = Destination::new(&settings, data, args.node)?.update_standby(backup).await?;
     output::remark(format!(
@@ -139,7 +161,9 @@ async fn update_standby(
         data.display(),
         moment(summary.cut.timestamp)
     ));
-    summary.print(globals.output)
+    let exit = summary.print(globals.output)?;
+    // The standby is updated even so, because after a disaster it needs all that the backup has.
+    freshness.map(|()| exit)
 }
 
 /// Opens the backup, and returns whether all of it is readable. Any part in a newer format is left out, which allows a

@@ -202,6 +202,7 @@ fn a_cluster_is_upgraded_under_load_and_all_features_work_on_its_old_data() {
     load.add_clients(&cluster, &api, &drivers);
     stored::force_snapshots(&cluster);
     load.keep_moving(&cluster);
+    cluster.run_cli(0, &format!("backup {BACKUP} --create"));
     let mut backup = Backup::follow(&cluster);
     let mut reader = Reader::new();
     assert_versions(&cluster, 0, FORMAT);

@@ -45,10 +45,11 @@ impl Backup {
     /// Starts the backup, with its directory and its log next to those of the nodes.
     ///
     /// # Errors
-    /// If a system call fails.
+    /// If it cannot be created, or a system call fails.
     pub(super) fn start(local: &LocalCluster) -> Result<Backup, Failure> {
         let directory = local.data().join("backup");
         let log = local.data().join("backup.log");
+        run(command(local, &["backup", "--create"]).arg(&directory)).map_err(Failure::failed)?;
         let mut follow = command(local, &["backup", "--follow"]);
         let process = follow.arg(&directory).stdout(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
         Ok(Backup { process, directory, log })

@@ -40,7 +40,7 @@ impl PostRunChecks {
             self.compare(local, "the moves").await?;
         }
         let backup = local.data().join("last-backup");
-        run(command(local, &["backup"]).arg(&backup))?;
+        run(command(local, &["backup", "--create"]).arg(&backup))?;
         self.restore(local, &backup, "a restore").await?;
         Ok(format!(
             "the reports of {} are the same after moves and a restore",
