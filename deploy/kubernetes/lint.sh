@@ -32,6 +32,7 @@ least=replicas=1,antiAffinity=false,tls.create=false,admin.enabled=false,network
 for values in groups=1 "$all" "$restoring" "$least"; do
   helm lint "$chart" --strict --quiet --kube-version 1.34.0 --set "$values"
   expect 0 'cluster\W+init' "$values"
+  expect 0 '^ *- "?--create' "$values"
 done
 [ "$(render "$all")" = "$(render "$all")" ] || fail "the same values give different manifests"
 if grep -rw lookup chart/templates; then fail "lookup finds nothing under helm template and Argo CD"; fi
@@ -53,6 +54,6 @@ expect 1 '^ +from:' networkPolicy.clients=null,networkPolicy.monitors=null
 
 for wrong in group=2 groups=0 replicas=2 'zones={a,b}' 'zones={a,a,b}' 'removedGroups={g1}' clusterId=ledger \
   storage.size=100 config.tls.mode=off backup.url=/backups webhooks.shop.url=https://shop.example \
-  'config.placement.ranges[0].first=1' backup.env.LIMIT=10000000; do
+  'config.placement.ranges[0].first=1' backup.env.LIMIT=10000000 "$all,webhooks.shop.args={--from,now}"; do
   if works render "$wrong"; then fail "the chart accepts $wrong"; fi
 done

@@ -86,7 +86,8 @@ networkPolicy:
         matchLabels: { kubernetes.io/metadata.name: monitoring }
 
 backup:
-  # s3://BUCKET/PREFIX starts the continuous backup. Set it after `drachma cluster init`.
+  # s3://BUCKET/PREFIX starts the continuous backup. The chart never creates one, so first set the values below, and run
+  # `drachma backup URL --create` in the admin pod.
   url: ""
   # A Secret with the encryption key in backup.key.
   keySecret: ""

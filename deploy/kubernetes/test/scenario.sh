@@ -152,6 +152,12 @@ follow "Send webhooks"
 [ "$(containers)" = "$before" ] || fail "a change of values has restarted a node"
 check_books 0
 
+begin "Point the backup at an empty location: the chart creates none"
+change --set backup.url="$bucket/mistyped" --wait=false
+eventually "the backup fails" prints 'there is no backup' k logs deployment/drachma-backup
+prints 'there is no backup' drachma backup verify "$bucket/mistyped"
+change --set backup.url="$bucket/first"
+
 begin "Kill the leader, and then delete the next leader's pod by force"
 node=$(leader)
 crash "$node"
@@ -265,11 +271,11 @@ shop resume
       "127.0.0.1:8888/buckets/ledger/merged/$object" <"$object" >/dev/null
   done
 )
-drachma backup verify "$bucket/merged"
+drachma backup verify "$bucket/merged" --max-age off
 kubectl delete namespace drachma
 # The guide describes in words how this restore differs.
-eval "$(commands "$guide" "Restore a lost namespace" | sed -e 's| --key [^ ]*||' \
-  -e 's|restore.url="$bucket/first"|&,backup.keySecret=|' -e 's|backup.url="$bucket/second"|&,backup.keySecret=backup-key|' \
+eval "$(commands "$guide" "Restore a lost namespace" | sed -e '/backup restore/s| --key [^ ]*||' \
+  -e 's|restore.url="$bucket/first"|&,backup.keySecret=|' -e 's|restore.url=,|&backup.keySecret=backup-key,|' \
   -e 's|/first|/merged|' -e 's|/second|/third|')"
 audit 6
 check_books '[1-9][0-9]*'

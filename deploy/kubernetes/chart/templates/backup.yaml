@@ -5,7 +5,7 @@ kind: Deployment
 metadata: {{- include "drachma.metadata" (list . "backup") | nindent 2 }}
 spec:
   strategy: { type: Recreate }
-  # A wrong key or bucket ends the command at once, and must not count as a successful rollout.
+  # A wrong key, or a location without a backup, ends the command at once, and must not count as a successful rollout.
   minReadySeconds: 5
   selector:
     matchLabels: {{- $labels | nindent 6 }}
