@@ -9,6 +9,9 @@
 //! **Without agreement** the date continues from its last value with the leader's monotonic clock. **It never goes
 //! back**: each leader ensures this for its own proposals, and the ledger ensures it across leaders. If a majority was
 //! ahead and is corrected, the date runs at half speed until the clocks have caught up, so holds still expire.
+//!
+//! **Before the first agreement** there is nothing to continue from. The date is then unknown, and the group refuses
+//! writes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -92,6 +95,8 @@ pub(super) struct GroupClock {
     readings: BTreeMap<ReplicaId, ClockReading>,
     // The agreed difference between the date and the monotonic clock.
     offset: Option<i128>,
+    // Whether the clocks have agreed at any time since the election.
+    has_agreed: bool,
     // The date continues from `last_date`, which it had at `last_at`.
     last_date: Date,
     last_at: Time,
@@ -109,6 +114,11 @@ impl GroupClock {
             monotonic_trust: MONOTONIC_TRUST.max(heartbeats),
             ..GroupClock::default()
         }
+    }
+
+    /// Whether the clocks have agreed at any time since the election.
+    pub(super) fn has_agreed(&self) -> bool {
+        self.has_agreed
     }
 
     /// The date of the next entry.
@@ -177,10 +187,12 @@ impl GroupClock {
         let now = common.now;
         let before = self.date(common.now);
         self.readings.retain(|_, reading| now < reading.at + self.lifetime);
+        let agreed = self.agreed_offset(&common.membership);
+        self.has_agreed |= agreed.is_some();
         let ahead = planted!(
             Bug::OwnClockTrusted => common.me().and_then(|own| self.readings.get(&own)).map(ClockReading::middle),
             Bug::DateFromLastEntry => None,
-            else self.agreed_offset(&common.membership)
+            else agreed
         );
         if ahead != self.offset || now >= self.compared_at + self.monotonic_trust {
             self.last_date = before;
@@ -231,6 +243,18 @@ impl GroupClock {
             Some(ClockStatus { node: common.membership.node(*replica)?, ahead })
         };
         ClocksStatus { date, agree: self.offset.is_some(), clocks: self.readings.iter().filter_map(clock).collect() }
+    }
+
+    /// The status of a group without a date. Its clocks are compared with their median instead.
+    pub(super) fn status_without_date(&self, common: &Common) -> ClocksStatus {
+        let mut clocks = self.status(common).clocks;
+        let mut offsets: Vec<i64> = clocks.iter().map(|clock| clock.ahead).collect();
+        offsets.sort_unstable();
+        let median = offsets.get(offsets.len() / 2).copied().unwrap_or(0);
+        for clock in &mut clocks {
+            clock.ahead = clock.ahead.saturating_sub(median);
+        }
+        ClocksStatus { date: Date(0), agree: false, clocks }
     }
 
     /// Reports to operators when the clocks begin or cease to agree.

@@ -115,6 +115,8 @@ struct ServingPlacer {
     /// The commands that are not applied yet, each with the operator who waits for it.
     proposed: BTreeMap<u64, Option<Origin>>,
     proposals: Vec<Command>,
+    /// Whether the leader cannot log orders, because the group has never had an agreed date.
+    refuses_orders: bool,
 }
 
 impl ServingPlacer {
@@ -195,11 +197,17 @@ impl Placer {
                     last_command: number,
                     proposed: BTreeMap::new(),
                     proposals: Vec::new(),
+                    refuses_orders: false,
                 }));
             }
             LocalMessage::Follow(follow) => {
                 self.follow = follow;
                 self.stop(effects);
+            }
+            LocalMessage::Pressure(pressure) => {
+                if let Some(serving) = &mut self.serving {
+                    serving.refuses_orders = pressure.is_full();
+                }
             }
             _ => {}
         }
@@ -342,7 +350,7 @@ impl Placer {
 fn on_order(serving: &mut ServingPlacer, origin: Origin, command: Option<CatalogCommand>, effects: &mut Effects) {
     match command {
         None => answer(origin, CatalogResult::Invalid(Nothing {}), effects),
-        Some(_) if serving.proposed.values().flatten().count() >= ORDERS_LIMIT => {
+        Some(_) if serving.refuses_orders || serving.proposed.values().flatten().count() >= ORDERS_LIMIT => {
             effects.reply(origin, Response::refused(RefusalReason::Overloaded));
         }
         Some(command) => serving.propose(command, Some(origin)),

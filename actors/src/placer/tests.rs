@@ -10,6 +10,7 @@ use drachma_protocol::message::load::{DiskUse, GroupLoad, GroupReport, NodeRepor
 use drachma_protocol::message::members::{
     CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult,
 };
+use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::moves::{CancelReason, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
     AccountOrderPage, AccountOrderStatus, LeaderPhase, LeaderStatus, MoveDone, MovePhase, MoveStatus, MovesPage,
@@ -577,4 +578,15 @@ fn a_deposed_placer_refuses_operators_and_sends_nothing() {
     fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Follow(follow)) });
     let refusal = Response::Refused(Refused { why: RefusalReason::NotLeader, leader: follow.leader, after: Span(0) });
     assert_eq!((fixture.answer.take(), fixture.placer.deadline()), (Some(refusal), None));
+}
+
+#[test]
+fn orders_are_refused_until_the_group_has_a_date() {
+    let mut fixture = PlacerFixture::new();
+    fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
+    for (pressure, is_refused) in [(Pressure::Exhausted, true), (Pressure::None, false)] {
+        fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Pressure(pressure)) });
+        let response = fixture.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })).unwrap();
+        assert_eq!(response == Response::refused(RefusalReason::Overloaded), is_refused, "{response:?}");
+    }
 }

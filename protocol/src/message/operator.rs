@@ -329,7 +329,7 @@ pub struct LeaderStatus {
 /// The date of a group, and the wall clocks of its members.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClocksStatus {
-    /// The date that the next entry would have.
+    /// The date that the next entry would have; 0 if the leader knows of no agreed date.
     pub date: Date,
     /// Whether a majority of the clocks agrees. If not, only the leader's monotonic clock advances the date.
     pub agree: bool,
@@ -337,11 +337,40 @@ pub struct ClocksStatus {
     pub clocks: Vec<ClockStatus>,
 }
 
+impl LeaderStatus {
+    /// Says for people that the group refuses writes, and why, if it has never had an agreed date.
+    pub fn lack_of_date(&self) -> Option<String> {
+        let status = self.clocks.as_ref().filter(|status| self.phase == LeaderPhase::Serving && status.date.0 == 0)?;
+        let clocks = match &status.clocks[..] {
+            [] | [_] => "too few nodes respond within a second".to_owned(),
+            all => describe_clocks(all.iter()),
+        };
+        Some(format!("refuses writes, because its clocks have never agreed: {clocks}"))
+    }
+}
+
+impl ClocksStatus {
+    /// Names the clocks that are wrong by more than a second, for people; `None` if all is well.
+    pub fn fault(&self) -> Option<String> {
+        let wrong = describe_clocks(self.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > 1_000_000));
+        match (self.agree, wrong.is_empty()) {
+            (true, true) => None,
+            (true, false) => Some(format!("wrong clock: {wrong}")),
+            (false, true) => Some("clocks disagree".to_owned()),
+            (false, false) => Some(format!("clocks disagree: {wrong}")),
+        }
+    }
+}
+
+fn describe_clocks<'a>(clocks: impl Iterator<Item = &'a ClockStatus>) -> String {
+    clocks.map(|clock| format!("{} {:+.1} s", clock.node, clock.ahead as f64 / 1e6)).collect::<Vec<_>>().join(", ")
+}
+
 /// The wall clock of a member's node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClockStatus {
     pub node: NodeId,
-    /// How far it is ahead of the group's date, in microseconds.
+    /// How far it is ahead of the group's date, or else of the median clock, in microseconds.
     pub ahead: i64,
 }
 

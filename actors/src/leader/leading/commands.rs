@@ -32,8 +32,10 @@ use crate::role::{Effect, Effects, Event, LocalMessage};
 const ENTRY_BYTES: usize = 512 * 1024;
 /// Maximum number of waiting commands that are refused at once.
 const MAX_REFUSALS_PER_STEP: usize = 256;
-/// The refusal of a command for lack of capacity: about a second's work is waiting, or memory is full.
-const OVERLOADED: Refused = Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(50) };
+/// The refusal of a command for lack of capacity: about a second's work is waiting, or memory is full. Also used
+/// while the group has no date, because the client must do the same: pause, and try this node again.
+pub(super) const OVERLOADED: Refused =
+    Refused { why: RefusalReason::Overloaded, leader: None, after: Span::from_millis(50) };
 
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
@@ -197,9 +199,9 @@ impl Commands {
         }
     }
 
-    /// Refuses all clients' commands that are not proposed yet, because the group stopped writing.
-    pub(super) fn refuse(&mut self, cx: &mut Context<'_>) {
-        let refused = |origin| (origin, Response::refused(RefusalReason::NoQuorum));
+    /// Refuses all clients' commands that are not proposed yet, because the group cannot write.
+    pub(super) fn refuse(&mut self, refusal: &Response, cx: &mut Context<'_>) {
+        let refused = |origin| (origin, refusal.clone());
         cx.common.answers.send(self.batch.take_clients().into_origins().map(refused), cx.effects);
     }
 

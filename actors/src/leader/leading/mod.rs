@@ -15,6 +15,7 @@
 //!
 //! - No command is proposed and no read is confirmed before the leader's first entry is applied. Only then does its
 //!   state include everything that earlier leaders have chosen.
+//! - No command is proposed before the group has had an agreed date.
 //! - A client's result comes from applying a chosen entry. Only level `any`, which has no result, is acknowledged
 //!   earlier.
 
@@ -47,7 +48,8 @@ use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Response};
-use drachma_protocol::message::command::{EntryContent, LeaderStart};
+use drachma_protocol::message::command::{Command, EntryContent, LeaderStart};
+use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus};
 use drachma_protocol::message::paxos::{Accepted, HeartbeatAck, Promise, Refused};
 use drachma_protocol::planted::planted;
@@ -59,7 +61,7 @@ use crate::paxos::peer_progress::AcceptedPosition;
 use crate::paxos::window::LogWindow;
 use crate::role::local::{CutTicket, PendingRead, Serve};
 use crate::role::{Effect, Event, LocalMessage, RoleSummary, Timer};
-use commands::Commands;
+use commands::{Commands, OVERLOADED};
 use consistency_levels::PendingAcks;
 use digests::Digests;
 use health::LeaderHealth;
@@ -89,6 +91,8 @@ pub(super) struct Leading {
     lineage: Lineage,
     // The free disk space last reported to the mover.
     reported_space: Option<u64>,
+    // Whether the placer was told that the group has no date.
+    has_stopped_placer: bool,
 }
 
 impl Leading {
@@ -136,6 +140,7 @@ impl Leading {
             digests: Digests::default(),
             lineage,
             reported_space: None,
+            has_stopped_placer: false,
         };
         for node in result.old_copies {
             leading.exclude_old_copy(node, cx);
@@ -187,7 +192,13 @@ impl Leading {
             }
             LocalMessage::Serve(serve) => self.on_serve(&serve, cx),
             LocalMessage::OpenShards(shards) => self.commands.open.set(shards),
-            LocalMessage::Propose(commands) => self.commands.push_internal(commands, cx.common.now, cx.effects),
+            LocalMessage::Propose(mut commands) => {
+                if self.replication.clock.lacks_date() {
+                    // The replica repeats these for as long as a reader waits, so they would pile up.
+                    commands.retain(|command| !matches!(command, Command::Advance(_)));
+                }
+                self.commands.push_internal(commands, cx.common.now, cx.effects);
+            }
             LocalMessage::Answers(outputs) => {
                 let chosen = self.replication.log().chosen();
                 for output in outputs {
@@ -207,7 +218,24 @@ impl Leading {
         self.replication.clock.start(serve, cx.common.now);
         self.commands.open = OpenShards::new(&serve.map, cx.common.config.group);
         cx.effects.notice(Event::Serve, format!("with {}", serve.ballot));
+        if self.replication.clock.lacks_date() {
+            self.commands.refuse(&Response::Refused(OVERLOADED), cx);
+            self.update_pressure(cx);
+        }
         self.propose(cx);
+    }
+
+    /// Tells the other roles which new work they must refuse. Without a date they act as with exhausted disks. The few
+    /// commands that they still propose wait for the date.
+    fn update_pressure(&mut self, cx: &mut Context<'_>) {
+        let lacks_date = self.replication.clock.lacks_date();
+        let for_date = if lacks_date { Pressure::Exhausted } else { Pressure::None };
+        let for_space = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
+        self.commands.set_pressure(for_space.max(for_date), cx.effects);
+        // A lack of space does not stop the placer, because its orders are the cure.
+        if std::mem::replace(&mut self.has_stopped_placer, lacks_date) != lacks_date {
+            cx.effects.send_local(RoleKind::Placer, LocalMessage::Pressure(for_date));
+        }
     }
 
     pub(super) fn on_client(&mut self, origin: Origin, call: ClientCall, cx: &mut Context<'_>) {
@@ -228,6 +256,9 @@ impl Leading {
             }
             ClientCall::Command(_) if !self.diverged().is_empty() => {
                 cx.effects.reply(origin, Response::refused(RefusalReason::NoQuorum));
+            }
+            ClientCall::Command(_) if self.replication.clock.lacks_date() => {
+                cx.effects.reply(origin, Response::Refused(OVERLOADED));
             }
             ClientCall::Command(pending) => self.commands.push(pending, cx.effects),
             ClientCall::Position(call, by) => self.rounds.on_position(origin, &by, &call, &self.acks, cx),
@@ -280,7 +311,10 @@ impl Leading {
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
                 return PhaseChange::Follow { until, notify: false };
             }
-            self.replication.clock.clocks.report(cx);
+            // The monitor reports a group without a date, which does not advance.
+            if !self.replication.clock.lacks_date() {
+                self.replication.clock.clocks.report(cx);
+            }
             if self.is_serving() && !self.members.is_exclusive() {
                 self.handovers.leave_full_disk(&self.replication, cx);
             }
@@ -294,7 +328,7 @@ impl Leading {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
         let is_stopped = self.handovers.is_open() || self.members.is_exclusive() || !self.diverged().is_empty();
-        !is_stopped && !self.health.lags() && self.replication.has_capacity()
+        !is_stopped && !self.replication.clock.lacks_date() && !self.health.lags() && self.replication.has_capacity()
     }
 
     /// Fills the pipeline. A batch is closed when there is space for it, so an idle group adds no delay, and a busy one
@@ -355,8 +389,12 @@ impl Leading {
         self.advance_member_changes(cx);
         let Some(voter) = voter else { return };
 
-        let pressure = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
-        self.commands.set_pressure(pressure, cx.effects);
+        let clocks = &mut self.replication.clock.clocks;
+        if clocks.on_answer(voter, ack.round, ack.clock, now) {
+            clocks.update_offset(cx.common);
+        }
+
+        self.update_pressure(cx);
         if let Some(space) = self.replication.followers.free_space(cx.common).filter(|_| self.is_serving())
             && self.reported_space.replace(space) != Some(space)
         {
@@ -366,12 +404,11 @@ impl Leading {
         if let Some(digest) = ack.digest
             && self.digests.on_digest(node, digest, cx)
         {
-            if self.diverged().is_empty() { self.propose(cx) } else { self.commands.refuse(cx) }
-        }
-
-        let clocks = &mut self.replication.clock.clocks;
-        if clocks.on_answer(voter, ack.round, ack.clock, now) {
-            clocks.update_offset(cx.common);
+            if self.diverged().is_empty() {
+                self.propose(cx);
+            } else {
+                self.commands.refuse(&Response::refused(RefusalReason::NoQuorum), cx);
+            }
         }
 
         if let Some(round) = self.rounds.on_ack(voter, ack.round, &cx.common.membership) {
@@ -590,7 +627,7 @@ impl Leading {
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
             waiting: self.commands.len() as u64,
             in_flight: self.replication.in_flight() as u64,
-            clocks: Some(Box::new(self.replication.clock.clocks.status(common))),
+            clocks: Some(Box::new(self.replication.clock.status(common))),
             differ: self.diverged().to_vec(),
             followers: self.replication.followers.status(common, self.replication.log().chosen()),
             ..status
