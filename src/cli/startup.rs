@@ -13,6 +13,10 @@ use crate::local::LocalCluster;
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The longest time for a leader to read the clocks of its group.
+const FIRST_DATE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A cluster that was created without TLS has no access list, so with TLS its nodes admit no user.
 const UNREACHABLE_HINT: &str = "see the nodes' logs. If you have just added [tls] to an existing cluster, follow \
     docs/operations/security.md#migrating-from-plain-connections";
@@ -32,7 +36,7 @@ async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result
         cluster.wait_ready(node, remaining()).await?;
     }
     require_operator(cluster, remaining()).await?;
-    for group in groups {
+    for &group in &groups {
         if !cluster.wait_leaders(&[group], remaining()).await {
             let logs = cluster.data().join("*.log");
             return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
@@ -43,7 +47,49 @@ async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result
             "warning: the placement group has no leader; requests are not affected. See `drachma cluster health`",
         );
     }
+    // The nodes keep running, because they begin to write as soon as the clocks are corrected.
+    if let Ok(client) = Client::connect(cluster.client_options(Some(FIRST_DATE_TIMEOUT))).await {
+        for line in ClockSurvey::take(&client, &groups, FIRST_DATE_TIMEOUT).await.without_date {
+            output::remark(format!("warning: {line}"));
+        }
+    }
     Ok(())
+}
+
+/// The clocks of some groups, as their leaders see them.
+#[derive(Default)]
+pub(crate) struct ClockSurvey {
+    /// A line for each group that refuses writes, because it has never had an agreed date.
+    pub(crate) without_date: Vec<String>,
+    /// A line for each other group with a wrong clock.
+    pub(crate) wrong: Vec<String>,
+    pub(crate) leaderless: Vec<GroupId>,
+}
+
+impl ClockSurvey {
+    /// Asks the leaders. A group without a date gets a moment, because its leader may not have read all clocks yet.
+    pub(crate) async fn take(client: &Client, groups: &[GroupId], timeout: Duration) -> ClockSurvey {
+        let deadline = Instant::now() + timeout.min(FIRST_DATE_TIMEOUT);
+        let mut survey = ClockSurvey::default();
+        for &group in groups {
+            let mut leader = client.leader(group, timeout).await;
+            while Instant::now() < deadline && leader.as_ref().is_none_or(|(_, status)| status.lack_of_date().is_some())
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                leader = client.leader(group, timeout).await;
+            }
+            let Some((_, status)) = leader else {
+                survey.leaderless.push(group);
+                continue;
+            };
+            if let Some(reason) = status.lack_of_date() {
+                survey.without_date.push(format!("{group} {reason}"));
+            } else if let Some(fault) = status.clocks.and_then(|clocks| clocks.fault()) {
+                survey.wrong.push(format!("{group}: {fault}"));
+            }
+        }
+        survey
+    }
 }
 
 /// Fails if the nodes accept no client, or the identity may not watch them. Either would otherwise look like a group

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_actors::bootstrap::{FounderState, InitRefusal, InitStep};
-use drachma_client::Identity;
+use drachma_client::{Client, Identity};
 use drachma_config::{Settings, TlsMode};
 use drachma_node::waiting::{CallError, call_all};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
-use crate::cli::startup::READY_TIMEOUT;
+use crate::cli::startup::{ClockSurvey, READY_TIMEOUT};
 use crate::cli::survey::ClusterSurvey;
 use crate::cli::{block_on, connect, data_dir, identity, settings};
 use crate::local::bootstrap::{CONFIGURED_ID, ClusterIdFile, explain, init_for, restore_advice};
@@ -44,7 +44,7 @@ pub(crate) struct InitArgs {
 ///
 /// # Errors
 /// Exit status 1 if that would be a second cluster, 2 for a wrong configuration, identity or restore, 3 if a node does
-/// not respond.
+/// not respond, or a group's clocks have never agreed.
 pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     let settings = settings(globals)?;
     if settings.is_sample() {
@@ -101,6 +101,33 @@ pub(super) fn init(args: &InitArgs, globals: &Globals) -> Outcome {
     let row = vec![Cell::text(id), Cell::text(state), Cell::text(driver.id_file.0.display())];
     output::print(globals.output, &["cluster", "state", "record"], &[row])?;
     Ok(Exit::Done)
+}
+
+/// Fails if a group refuses writes for lack of a date, and warns of other wrong clocks.
+async fn check_clocks(client: &Client, groups: &[GroupId]) -> Result<(), Failure> {
+    let survey = ClockSurvey::take(client, groups, RESPONSE_TIMEOUT).await;
+    for line in &survey.wrong {
+        output::remark(format!("warning: {line}; synchronise the clocks with NTP"));
+    }
+    if !survey.leaderless.is_empty() {
+        let groups = output::list(&survey.leaderless);
+        output::remark(format!(
+            "warning: no leader has confirmed the clocks of {groups}; see `drachma cluster health`"
+        ));
+    }
+    if survey.without_date.is_empty() {
+        return Ok(());
+    }
+    let lines = survey.without_date.join("\n  ");
+    Err(Failure::unavailable(format!("cluster {} exists, but has no date yet:\n  {lines}", client.cluster()))
+        .hint("synchronise the clocks with NTP, and repeat this command"))
+}
+
+/// The open groups of the configuration, by whether they have had their first election.
+struct InitialGroups {
+    client: Client,
+    started: Vec<GroupId>,
+    unstarted: Vec<GroupId>,
 }
 
 /// Drives the `Init` state machine: calls the founders, and writes the files with the cluster's id.
@@ -204,10 +231,12 @@ impl InitDriver {
 
     async fn wait_for_groups(&mut self, id: ClusterId) -> Result<(), Failure> {
         loop {
-            let failure = match self.unstarted_groups(id).await {
-                Ok(groups) if groups.is_empty() => return Ok(()),
+            let failure = match self.initial_groups(id).await {
+                Ok(groups) if groups.unstarted.is_empty() => {
+                    return check_clocks(&groups.client, &groups.started).await;
+                }
                 Ok(groups) => {
-                    let groups = output::list(&groups);
+                    let groups = output::list(&groups.unstarted);
                     Failure::unavailable(format!(
                         "cluster {id} exists, but the first election of {groups} needs a majority of the voters"
                     ))
@@ -223,9 +252,8 @@ impl InitDriver {
         }
     }
 
-    /// The initial groups that have not had their first election. Also records the cluster's id, once the cluster has
-    /// turned out to be that of the configuration.
-    async fn unstarted_groups(&mut self, id: ClusterId) -> Result<Vec<GroupId>, Failure> {
+    /// Also records the cluster's id, once the cluster has turned out to be that of the configuration.
+    async fn initial_groups(&mut self, id: ClusterId) -> Result<InitialGroups, Failure> {
         let settings = self.settings.clone().with_id(id);
         let connected = connect(&settings, self.addresses.clone(), self.identity.clone(), Some(RESPONSE_TIMEOUT)).await;
         let client = connected.map_err(|error| match error {
@@ -238,8 +266,12 @@ impl InitDriver {
         let survey = ClusterSurvey::take(&client, RESPONSE_TIMEOUT).await?;
         let settings = survey.settings(Some(settings), &client)?;
         self.write_record(id)?;
-        let unstarted = survey.map.open_groups().filter(|fact| fact.may_bootstrap()).map(|fact| fact.group);
-        Ok(unstarted.filter(|group| settings.initial_map().group(*group).is_some()).collect())
+        let mut groups = InitialGroups { client, started: Vec::new(), unstarted: Vec::new() };
+        for fact in survey.map.open_groups().filter(|fact| settings.initial_map().group(fact.group).is_some()) {
+            let list = if fact.may_bootstrap() { &mut groups.unstarted } else { &mut groups.started };
+            list.push(fact.group);
+        }
+        Ok(groups)
     }
 
     fn write_record(&mut self, id: ClusterId) -> Result<(), Failure> {

@@ -26,8 +26,6 @@ use crate::storage::DiskSpace;
 const STALLED_AFTER: Span = Span::from_millis(2_000);
 /// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
 const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
-/// Clocks that deviate further from their group's date are reported, in microseconds.
-const CLOCK_ERROR: u64 = 1_000_000;
 
 /// The state of a node, apart from its groups.
 #[derive(Debug, Default)]
@@ -268,7 +266,9 @@ fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Fin
             format!("not copying the group: needs at least {lacks} MiB more disk space"),
         );
     }
-    if let Some(text) = leader.clocks.as_deref().and_then(wrong_clocks) {
+    if let Some(reason) = leader.lack_of_date() {
+        found.add(&kinds::NO_DATE, reason);
+    } else if let Some(text) = leader.clocks.as_deref().and_then(ClocksStatus::fault) {
         found.add(&kinds::WRONG_CLOCK, text);
     }
     if leader.phase == LeaderPhase::Serving {
@@ -329,16 +329,6 @@ fn check_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
     let zones = || map.present_nodes().filter_map(|node| node.zone.as_deref()).collect::<BTreeSet<_>>().len();
     if let Some(zone) = map.majority_zone(&fact.voters).filter(|_| zones() >= 3) {
         found.add(&kinds::ZONE_MAJORITY, format!("a majority of the voters is in zone {zone}"));
-    }
-}
-
-fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
-    let wrong = clocks.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > CLOCK_ERROR);
-    let wrong: Vec<String> = wrong.map(|clock| format!("{} {:+.1} s", clock.node, clock.ahead as f64 / 1e6)).collect();
-    match (clocks.agree, wrong.is_empty()) {
-        (true, true) => None,
-        (true, false) => Some(format!("wrong clock: {}", list(&wrong))),
-        (false, _) => Some(format!("clocks disagree: {}", list(&wrong))),
     }
 }
 

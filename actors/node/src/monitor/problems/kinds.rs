@@ -68,6 +68,7 @@ kinds! {
     MEMORY_LOW: "memory_low", Warning, logged_after(0), "give NODE more memory, or move shards to groups on other nodes";
     MEMORY_FULL: "memory_full", Warning, logged_after(0), "restart NODE with more memory; or end holds, delete keys, or move shards to groups on other nodes";
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
+    NO_DATE: "wrong_clock", Group, logged_after(2), "synchronise the clocks of GROUP with NTP; it then accepts writes by itself";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma group member replace NODE NEW`";
     DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing. Its log says if another program changed the files; otherwise read the kernel's log";

@@ -4,7 +4,7 @@ use drachma_protocol::message::damage::Hole;
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::{DeadNode, GroupLoadStatus, PlacementStatus};
 use drachma_protocol::message::members::FollowerStatus;
-use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
+use drachma_protocol::message::operator::{ClockStatus, ClocksStatus, LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
 use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventState};
 use drachma_protocol::time::Date;
@@ -205,6 +205,21 @@ fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
     };
     assert_eq!([true, false].map(|has_leader| found(voter, has_leader, Vec::new())), ["", "placement_down"]);
     assert_eq!([true, false].map(|is_up| found(other, false, vec![(voter, is_up)])), ["", "link_down placement_down"]);
+}
+
+#[test]
+fn clocks_that_disagree_stop_only_a_group_without_a_date() {
+    let found = |date| {
+        let problems = after(60, |_, leader, _| {
+            let clocks = [(1, -3_000_000), (2, 0)].map(|(node, ahead)| ClockStatus { node: NodeId(node), ahead });
+            leader.phase = LeaderPhase::Serving;
+            leader.clocks = Some(Box::new(ClocksStatus { date: Date(date), agree: false, clocks: clocks.to_vec() }));
+        });
+        problems.current().pop().map(|problem| (problem.impact, problem.text)).unwrap()
+    };
+    let refusal = "refuses writes, because its clocks have never agreed: n1 -3.0 s, n2 +0.0 s";
+    assert_eq!(found(0), (Impact::Group, refusal.to_owned()));
+    assert_eq!(found(1), (Impact::Warning, "clocks disagree: n1 -3.0 s".to_owned()));
 }
 
 #[test]
