@@ -123,6 +123,7 @@ bugs! {
     OwnClockTrusted = "own-clock-trusted", Safety: "A leader dates entries by its own wall clock alone.";
     DateFromLastEntry = "date-from-last-entry", Safety:
         "The date continues from the last entry, so time without a leader is lost.";
+    WritesWithoutDate = "writes-without-date", Safety: "A group accepts writes before its clocks have ever agreed.";
     LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";

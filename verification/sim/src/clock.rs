@@ -37,6 +37,11 @@ enum WallClockError {
     None,
     /// Off by this many microseconds.
     Off(i64),
+    /// Off by this many microseconds until that time, when it is first synchronised.
+    Unsynchronised {
+        by: i64,
+        until: u64,
+    },
     /// Jumps back and forth by this many microseconds.
     Strobe(i64),
     /// Since this time it has run at this many thousandths of the correct rate.
@@ -45,6 +50,8 @@ enum WallClockError {
 
 /// Interval between the jumps of [`WallClockError::Strobe`], in microseconds.
 const STROBE: u64 = 170_000;
+/// When [`WallClockError::Unsynchronised`] ends at the latest, in microseconds.
+const LATEST_SYNCHRONISATION: u64 = 5_000_000;
 
 /// How much the monotonic clocks of a run drift.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -113,6 +120,12 @@ impl Clock {
         };
     }
 
+    /// Makes the wall clock wrong for the first seconds of a run, so that a group may begin without a date.
+    pub fn synchronise_late(&mut self, rng: &mut Rng) {
+        let by = rng.below(2 * HOUR) as i64 - HOUR as i64;
+        self.wall = WallClockError::Unsynchronised { by, until: rng.below(LATEST_SYNCHRONISATION) };
+    }
+
     /// Makes the wall clock correct from now on.
     pub fn set_right(&mut self, now: u64) {
         if !matches!(std::mem::replace(&mut self.wall, WallClockError::None), WallClockError::None) {
@@ -133,7 +146,8 @@ impl Clock {
             WallClockError::None => right,
             WallClockError::Off(by) => right.saturating_add_signed(by),
             WallClockError::Strobe(by) if (now / STROBE).is_multiple_of(2) => right.saturating_add_signed(by),
-            WallClockError::Strobe(_) => right,
+            WallClockError::Unsynchronised { by, until } if now < until => right.saturating_add_signed(by),
+            WallClockError::Strobe(_) | WallClockError::Unsynchronised { .. } => right,
             WallClockError::Drift(since, rate) => EPOCH + since + now.saturating_sub(since) * rate / 1_000,
         }
     }

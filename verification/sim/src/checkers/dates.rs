@@ -3,6 +3,9 @@
 //! different ages, so a clock that was corrected counts as wrong for [a few more
 //! seconds](crate::clock::Clock::was_wrong).
 //!
+//! No command is dated without an agreement, however wrong the clocks are: no wall clock is more than an hour behind
+//! the start of the run, whereas a group without a date would count from 1970.
+//!
 //! A transfer has one date in both groups, that of the decision. [`digests`](super::digests) checks that dates never go
 //! back, together with log time.
 
@@ -11,13 +14,14 @@ use std::collections::BTreeMap;
 use drachma_actors::role::Message;
 use drachma_protocol::ids::{GroupId, TxnId};
 use drachma_protocol::message::PaxosMessage;
-use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::command::{Entry, EntryContent};
 use drachma_protocol::model::PendingTransfer;
 use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wire::codec::from_slice;
 
 use super::hostile::identity;
 use super::{Checker, FinalState, LeaderDate, SentMessage, Verdict};
-use crate::clock::EPOCH;
+use crate::clock::{EPOCH, HOUR};
 use crate::faults::Swarm;
 
 /// How far a date may be ahead: the permitted difference between clocks, plus the maximum jump of a monotonic clock
@@ -26,6 +30,8 @@ use crate::faults::Swarm;
 const MAX_AHEAD: Span = Span(5_000_000);
 /// How far a leader's date may be behind in periods without faults.
 const MAX_BEHIND: Span = Span(2_500_000);
+/// Earlier than every date on which wall clocks can agree.
+const EARLIEST: Date = Date(EPOCH - 2 * HOUR);
 
 /// Checks the dates of entries and postings against the true time.
 #[derive(Default)]
@@ -38,6 +44,10 @@ impl Dates {
     fn is_ahead(&self, date: Date, now: Date) -> bool {
         !self.majority_may_be_wrong && date > now + MAX_AHEAD + now.since(Date(EPOCH))
     }
+}
+
+fn has_commands(entry: &[u8]) -> bool {
+    matches!(from_slice(entry), Ok(Entry { content: EntryContent::Commands(commands), .. }) if !commands.is_empty())
 }
 
 impl Checker for Dates {
@@ -56,6 +66,9 @@ impl Checker for Dates {
                 let group = sent.from.group;
                 let ahead = date.since(Date(EPOCH + sent.at));
                 Err(format!("{group} dates entry {} {} us ahead", accept.slot, ahead.0))
+            }
+            Some(date) if date < EARLIEST && has_commands(&accept.entry) => {
+                Err(format!("{} proposes commands in entry {} without an agreed date", sent.from.group, accept.slot))
             }
             _ => Ok(()),
         }

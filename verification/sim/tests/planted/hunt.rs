@@ -55,6 +55,13 @@ fn a_hostile_client_finds_the_derived_id_and_the_date() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn a_write_without_an_agreed_date_is_found() {
+    let found = find_seed(&REAL, Bug::WritesWithoutDate, seeds(0, 4 * SEEDS_PER_BUG));
+    assert_eq!(found.map(|(_, violation)| violation.checker), Some("dates"));
+}
+
+#[test]
 fn a_plan_that_is_judged_on_its_own_sample_is_found() {
     assert_eq!(hunt(&REAL, Bug::JudgedOnOwnSample, seeds(0, SEEDS_PER_BUG)).seeds, 1);
 }

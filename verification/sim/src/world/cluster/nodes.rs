@@ -27,6 +27,11 @@ impl Nodes {
         for id in swarm.shape.nodes() {
             let mut node = Node::new(id, &swarm.shape, rng.fork());
             node.clocks = Clock::new(swarm.drift.draw(&mut node.rng));
+            // A separate stream, so that the node's other draws do not depend on this.
+            let mut own = Rng::new(node.rng.clone().next_u64() ^ 0x6c61_7465);
+            if swarm.wrong_majority && own.chance(40) {
+                node.clocks.synchronise_late(&mut own);
+            }
             nodes.push(node);
         }
         Nodes(nodes)
