@@ -1,5 +1,6 @@
-//! Dates on real processes, one of which has a wall clock that is an hour ahead.
+//! Dates on real processes whose wall clocks are wrong.
 
+use std::fs;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use drachma_client::Status;
@@ -8,7 +9,7 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{List, ListOf, ListedRows, PendingState, PlaceHold, PostedTransfer};
 use drachma_protocol::time::{Date, Span};
 
-use crate::support::{TIMEOUT, TestCluster, text, transfer};
+use crate::support::{TIMEOUT, TestCluster, configuration, text, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
@@ -76,4 +77,97 @@ fn one_clock_that_is_an_hour_ahead_moves_no_date_and_a_restart_loses_no_time() {
     }
 
     assert_eq!(cluster.members(G1)[0], NodeId(1), "the wrong clock is the first leader's");
+}
+
+/// The clocks of n1, n2 and n3 are then too far apart to agree.
+const SKEW: &str = "clocks.n2 = \"1h\"\nclocks.n3 = \"2h\"\n";
+
+fn with_clocks(text: &str, clocks: &str) -> String {
+    format!("{text}\n[chaos]\nallowed = true\n{clocks}")
+}
+
+impl TestCluster {
+    /// Restarts a cluster from [`TestCluster::up`] with another configuration.
+    fn reconfigure(&self, text: &str) {
+        self.scratch.run_line(0, "down");
+        self.scratch.file("cluster.toml", text);
+        self.scratch.run_line(0, "up --detach --timeout 60s");
+    }
+
+    fn commit(&self, id: u128, debit: u128, credit: u128) {
+        self.run_cli(0, &format!("transfer {debit} {credit} 1 --id {id}"));
+    }
+
+    /// The date of the newest transfer of an account.
+    fn last_date(&self, group: GroupId, account: u128) -> Date {
+        self.posted_transfers(group, account, None)[0].posted_at
+    }
+}
+
+#[test]
+fn a_group_writes_nothing_before_its_clocks_first_agree_and_everything_afterwards() {
+    // Only g2 has clocks that differ.
+    let shape = configuration(3, &[&[1], &[1, 2, 3]]);
+    let cluster = TestCluster::up("no_date", &with_clocks(&shape, SKEW));
+    let named = "g2 refuses writes, because its clocks have never agreed: n1 -3600.0 s, n2 +0.0 s, n3 +3600.0 s";
+    cluster.scratch.assert_line(3, "cluster init", named);
+    cluster.wait_until("the health check fails", || {
+        let health = cluster.cli(&["cluster", "health"]);
+        !health.status.success() && text(&health.stdout).contains("its clocks have never agreed")
+    });
+    cluster.commit(1, 1, 2);
+    cluster.run_cli(0, "balance 1001");
+    let refused = [(2, 1001, 1002), (3, 1, 1001), (4, 1001, 1)];
+    for (id, debit, credit) in refused {
+        cluster.run_cli(3, &format!("transfer {debit} {credit} 1 --id {id}"));
+    }
+
+    cluster.reconfigure(&with_clocks(&shape, ""));
+    for (id, debit, credit) in refused {
+        cluster.commit(id, debit, credit);
+    }
+    let dates = cluster.posted_transfers(G2, 1001, None);
+    assert!(dates.len() == 3 && dates.iter().all(|row| row.posted_at + MINUTE > now()), "{dates:?}");
+
+    cluster.reconfigure(&with_clocks(&shape, SKEW));
+    cluster.commit(5, 1001, 1002);
+    cluster.scratch.assert_line(0, "cluster init", "clocks disagree");
+}
+
+#[test]
+fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
+    let shape = configuration(2, &[&[1], &[2]]);
+    let old = TestCluster::start("future_old", &with_clocks(&shape, "clocks.n1 = \"365d\"\n"));
+    let week = Span::from_millis(7 * 86_400_000);
+    let hold = PlaceHold { transfer: transfer(1, 1001, 1002, 3), timeout: Some(week) };
+    assert_eq!(old.block_on(old.client.hold(hold, Some(TIMEOUT))).status, Status::Committed);
+    old.commit(2, 1, 2);
+    old.commit(3, 1, 1001);
+    let url = old.scratch.path("backup");
+    old.run_cli(0, &format!("backup {url}"));
+    let prepared = old.scratch.path("new.toml");
+    old.scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    for line in [
+        format!("backup verify {url}"),
+        format!("--config shape.toml backup restore {url} --standby --into standby"),
+        format!("--config shape.toml backup restore {url} --prepare {prepared}"),
+    ] {
+        old.scratch.assert_line(0, &line, "reaches into the future");
+    }
+
+    // The restored date is no agreement either: it may be that of a backup that is months old.
+    let prepared = fs::read_to_string(prepared).unwrap();
+    let skewed = with_clocks(&prepared, SKEW);
+    let undated = TestCluster::restored("future_skewed", &skewed, &url);
+    undated.run_cli(3, "transfer 1 2 1 --id 4");
+    drop(undated);
+
+    let new = TestCluster::restored("future_new", &prepared, &url);
+    new.commit(3, 1, 1001);
+    new.commit(4, 1, 1001);
+    assert_eq!(new.posted_transfers(G2, 1001, None).len(), 2, "the retry has not paid again");
+    assert!(new.last_date(G1, 1) < now() + MINUTE);
+    let ListedRows::Pending(holds) = new.rows(G2, ListOf::Pending(AccountId(1001)), None) else { panic!("pending") };
+    assert_eq!(holds[0].state, PendingState::Open);
+    new.run_cli(0, "cluster audit");
 }

@@ -49,6 +49,7 @@ pub(super) struct Restore {
     pub(super) cut: Spanned<String>,
     pub(super) backup: Option<Spanned<String>>,
     pub(super) keys: Option<Spanned<String>>,
+    pub(super) date: Option<Spanned<String>>,
     #[serde(default)]
     pub(super) ancestors: Vec<Spanned<String>>,
     pub(super) users: Option<String>,

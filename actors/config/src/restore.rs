@@ -1,10 +1,11 @@
 //! `[restore]`: a cluster whose founders' directories are built from a backup.
 
+use drachma_formats::date;
 use drachma_protocol::ids::ClusterId;
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::stream::ChangeCursor;
-use drachma_protocol::time::Timestamp;
+use drachma_protocol::time::{Date, Timestamp};
 use toml::Spanned;
 
 use super::{ConfigSource, Settings, SettingsError, placement, raw, shape};
@@ -23,6 +24,7 @@ pub(super) struct Restore {
     /// See [`RestoreSource::backup`].
     backup: String,
     keys: RestoredKeys,
+    date: Option<Date>,
 }
 
 /// Which keys a restore takes from its backup.
@@ -57,6 +59,8 @@ pub struct RestoreSource {
     /// Identifies the backup, in up to 128 letters, digits and hyphens.
     pub backup: String,
     pub keys: RestoredKeys,
+    /// The date from which the cluster continues, if the backup reaches into the future.
+    pub date: Option<Date>,
 }
 
 /// The first users of a restored cluster. They are not part of its bootstrap record, and nodes do not pass them on.
@@ -83,7 +87,7 @@ pub(super) fn users(raw: &raw::Raw) -> Option<RestoredUsers> {
 }
 
 pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
-    let Some(raw::Restore { cut, ancestors, nonce, backup, keys, .. }) = &raw.restore else {
+    let Some(raw::Restore { cut, ancestors, nonce, backup, keys, date, .. }) = &raw.restore else {
         return Ok(Restore::default());
     };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
@@ -114,6 +118,13 @@ pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore
         let chosen = choices.into_iter().find(|choice| choice.name() == keys.get_ref());
         restore.keys = chosen.ok_or_else(|| source.error(keys.span(), "keys must be all, without_lost or none"))?;
     }
+    if let Some(text) = date {
+        // An age or a word such as `today` would differ between the machines of a restore.
+        let parsed = date::parse(text.get_ref()).ok().filter(|micros| date::show(*micros) == *text.get_ref());
+        let error =
+            || source.error(text.span(), "date must be as `--prepare` wrote it, like 2026-11-01T10:00:00.000000Z");
+        restore.date = Some(Date(parsed.ok_or_else(error)?));
+    }
     Ok(restore)
 }
 
@@ -128,6 +139,7 @@ impl Restore {
         if !lines.is_empty() {
             lines.push(format!("{RESTORED} from backup {}", self.backup));
             lines.push(format!("{RESTORED} keys: {}", self.keys.name()));
+            lines.extend(self.date.map(|date| format!("{RESTORED} with date {}", date::show(date.0))));
             lines.push(format!("{RESTORED} with nonce {}", self.nonce));
         }
         lines
@@ -137,8 +149,9 @@ impl Restore {
     pub(super) fn table(&self) -> String {
         let mut cuts: Vec<_> = self.cuts().map(|cut| format!("\"{cut}\"")).collect();
         let Some(cut) = cuts.pop() else { return String::new() };
+        let date = self.date.map(|date| format!("date = \"{}\"\n", date::show(date.0))).unwrap_or_default();
         format!(
-            "\n[restore]\ncut = {cut}\nancestors = [{}]\nbackup = \"{}\"\nkeys = \"{}\"\nnonce = \"{}\"\n",
+            "\n[restore]\ncut = {cut}\nancestors = [{}]\nbackup = \"{}\"\nkeys = \"{}\"\n{date}nonce = \"{}\"\n",
             cuts.join(", "),
             self.backup,
             self.keys.name(),
@@ -161,7 +174,8 @@ impl Settings {
     /// The source of the cluster's restore, if it has one.
     pub fn restore_source(&self) -> Option<RestoreSource> {
         let &(cluster, cut) = self.restore.ancestors.last()?;
-        Some(RestoreSource { cluster, cut, backup: self.restore.backup.clone(), keys: self.restore.keys })
+        let Restore { keys, date, .. } = self.restore;
+        Some(RestoreSource { cluster, cut, backup: self.restore.backup.clone(), keys, date })
     }
 
     /// The `cluster.toml` of a new cluster with these nodes and groups, which is restored from `source`. It has
@@ -170,7 +184,7 @@ impl Settings {
     /// # Panics
     /// If the layout is invalid.
     pub fn for_restore(&self, source: &RestoreSource, origin: &StreamOrigin, nonce: u128) -> String {
-        let RestoreSource { cluster, cut, backup, keys } = source.clone();
+        let RestoreSource { cluster, cut, backup, keys, date } = source.clone();
         let earlier = origin.ancestors.iter().map(|(ancestor, own)| (*ancestor, cut.min(*own)));
         let settings = Settings {
             id: None,
@@ -182,6 +196,7 @@ impl Settings {
                 nonce: format!("{nonce:032x}"),
                 backup,
                 keys,
+                date,
             },
             ..self.clone()
         };
@@ -204,11 +219,14 @@ mod tests {
             settings.shape()
         };
         let backup = "3-af".to_owned();
-        let source = RestoreSource { cluster: ClusterId(7), cut: Timestamp(9), backup, keys: RestoredKeys::All };
+        let source =
+            RestoreSource { cluster: ClusterId(7), cut: Timestamp(9), backup, keys: RestoredKeys::All, date: None };
         for other in [
             RestoreSource { cut: Timestamp(10), ..source.clone() },
             RestoreSource { backup: "3-b0".to_owned(), ..source.clone() },
             RestoreSource { keys: RestoredKeys::WithoutLost, ..source.clone() },
+            RestoreSource { date: Some(Date(1_800_000_000_000_001)), ..source.clone() },
+            RestoreSource { date: Some(Date(1_800_000_000_000_000)), ..source.clone() },
         ] {
             assert_ne!(shape_of(&other), shape_of(&source));
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::{Change, ChangeContent, Operation, Outcome, PostingKind};
+use drachma_protocol::model::{Change, ChangeContent, Operation, Outcome, PostingKind, Reason};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::wire_struct;
@@ -87,6 +87,16 @@ impl Verifier {
     /// If the books do not allow it.
     pub fn apply_transaction(&mut self, rows: &[Change]) -> Result<(), String> {
         self.transactions += 1;
+        for row in rows {
+            let ChangeContent::Outcome(decided) = &row.what else { continue };
+            // A conflict is the answer to an id that has another outcome.
+            if decided.outcome == Outcome::Rejected(Reason::IdConflict) {
+                return Err(format!("id {} has two outcomes", decided.id));
+            }
+            if self.layout.shard_of(decided.id.first).is_none() {
+                return Err(format!("id {} has an outcome, but is in no shard", decided.id));
+            }
+        }
         self.books.apply(rows).map_err(|error| error.to_string())
     }
 

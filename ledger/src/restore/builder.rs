@@ -51,8 +51,6 @@ pub struct RestoredGroup {
     pub group: GroupId,
     /// The digest of its state, including its history. It is the same on every machine.
     pub digest: u128,
-    /// The date of the latest restored change. The group's date stays there until its leader's clock has reached it.
-    pub date: Date,
     /// The checksum of the outcomes in its history.
     outcomes: u128,
 }
@@ -193,6 +191,17 @@ impl GroupBuilder {
         Ok(GroupCheckpoint { group: self.state.shards.group(), digest, undone: self.undone, shard_rows })
     }
 
+    /// Lets the group continue from `today`, if the backup has later dates. Call it after the last rows.
+    ///
+    /// Such dates come from clocks that were ahead, perhaps in one group only. Continuing from them would end every
+    /// hold that is due until then, and misdate new payments for twice as long as the clocks were ahead. A group may
+    /// have rows beyond its date, as after any transaction with a group that is ahead. But payments without an
+    /// effective date must stay out of closed periods, so the date never falls below a closing.
+    pub fn limit_date(&mut self, today: Date, books: &Replay) {
+        let earliest = books.accounts().map(|account| account.controls.closed_before).fold(today, Date::max);
+        self.state.clock.date = self.state.clock.date.min(earliest);
+    }
+
     /// The group's state at the cut of the genesis' last ancestor, without a snapshot. `books` are those at that cut.
     ///
     /// # Errors
@@ -237,7 +246,7 @@ impl GroupBuilder {
         check_files(&loaded)?;
         tables::compare(&mut loaded, genesis, books, undone)?;
         let outcomes = undone.outcomes.wrapping_neg();
-        Ok(RestoredGroup { group: genesis.group, digest, date: loaded.date(), outcomes })
+        Ok(RestoredGroup { group: genesis.group, digest, outcomes })
     }
 }
 

@@ -24,6 +24,7 @@ use crate::snapshot::file::SnapshotError;
 pub use builder::{GroupBuilder, RestoredGroup, check_outcomes};
 pub use manifest::{GroupCheckpoint, RestoreManifest};
 pub use split::{GroupRows, RowSplitter};
+pub use tables::check_books;
 
 /// The cluster in the headers of a restore's snapshots. The new cluster only gets its id when it is founded.
 pub const UNFOUNDED: ClusterId = ClusterId(0);

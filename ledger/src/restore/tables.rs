@@ -1,12 +1,14 @@
 //! Gives a restored group its accounts, holds, keys and clocks, and compares the result with the books.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{AccountId, ShardGeneration, ShardId, Slot};
+use drachma_protocol::ids::{AccountId, ShardGeneration, ShardId, Slot, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::moves::HistoryCursor;
-use drachma_protocol::model::{Checksums, PeriodFence, checksum};
+use drachma_protocol::model::{Checksums, LEDGERS_LIMIT, PeriodFence, checksum};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::planted::planted;
 use drachma_protocol::stream::OpeningWindows;
 use drachma_protocol::time::{Date, Timestamp};
@@ -20,7 +22,7 @@ use crate::shards::accounts::AccountRowStatus;
 use crate::shards::copy::{ShardCopy, TableRow};
 use crate::shards::key_changes::KeyChangeRow;
 use crate::shards::moves;
-use crate::shards::pending::PendingRow;
+use crate::shards::pending::{PendingRow, check_open};
 use crate::state::LedgerState;
 use crate::users::UserNumber;
 use crate::{Genesis, Ledger};
@@ -47,6 +49,30 @@ impl ShardTables {
     fn import(&mut self, state: &mut LedgerState, shard: ShardId, row: TableRow) -> Result<(), RestoreFault> {
         self.copy.import(&mut state.shards, row, Slot(0)).map_err(|fault| RestoreFault::InvalidRow(shard, fault))
     }
+}
+
+/// Checks that the shards of any cluster can take the books. Every verification of a backup calls this, so that a
+/// restore can then only fail because of the new cluster's configuration.
+///
+/// # Errors
+/// The first account, hold or shard that cannot be restored.
+pub fn check_books(layout: &Layout, books: &Replay) -> Result<(), String> {
+    let mut ledgers = BTreeMap::<ShardId, BTreeSet<u32>>::new();
+    for account in books.accounts() {
+        let id = account.id;
+        let shard = layout.shard_of(id).ok_or_else(|| format!("account {id} is in no shard"))?;
+        if layout.is_reserved(id) && id != ShardMap::reserved(shard) {
+            return Err(format!("account {id} has a reserved number"));
+        }
+        let of_shard = ledgers.entry(shard).or_default();
+        if of_shard.insert(account.ledger) && of_shard.len() > LEDGERS_LIMIT {
+            return Err(format!("shard {shard} has more than {LEDGERS_LIMIT} ledgers"));
+        }
+    }
+    for (hold, _) in books.holds() {
+        check_open(hold).map_err(|fault| format!("hold {} is {fault}", TxnId::from(&hold.transfer)))?;
+    }
+    Ok(())
 }
 
 /// Attaches the group's shards, with their part of the books.
@@ -106,7 +132,7 @@ pub(super) fn attach_shards(state: &mut LedgerState, genesis: &Genesis, books: &
 }
 
 /// Makes new changes sort after the restored ones, and keeps them out of closed periods, whatever the new nodes' clocks
-/// say. `date` is the latest one in the backup. A closing that was not recorded leaves no fence.
+/// say. `date` is the one from which the group continues. A closing that was not recorded leaves no fence.
 pub(super) fn raise_clocks_and_fences(state: &mut LedgerState, genesis: &Genesis, books: &Replay, date: Date) {
     if planted!(Bug::RestoredClockNotRaised => false, else true) {
         state.clock.date = date;

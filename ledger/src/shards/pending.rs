@@ -519,10 +519,7 @@ impl PendingTransfers {
             if due_at.is_some() != pending.expires_at.is_some() {
                 return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
             }
-            let end = (pending.state, pending.ended_at, pending.ended_by, pending.posted);
-            if end != (PendingState::Open, None, None, 0) || pending.transfer.debit == pending.transfer.credit {
-                return Err("a pending transfer that has ended, or with one account");
-            }
+            check_open(pending)?;
             if row.sides().any(|(side, _)| self.position(row.txn(), side).is_some_and(|other| other != position)) {
                 return Err("a pending transfer twice");
             }
@@ -547,6 +544,15 @@ impl PendingTransfers {
         } = self;
         rows.freeze()
     }
+}
+
+/// Checks that a hold from outside is one that the table can store.
+pub(crate) fn check_open(pending: &PendingTransfer) -> Result<(), InvalidRow> {
+    let end = (pending.state, pending.ended_at, pending.ended_by, pending.posted);
+    if end != (PendingState::Open, None, None, 0) || pending.transfer.debit == pending.transfer.credit {
+        return Err("a pending transfer that has ended, or with one account");
+    }
+    Ok(())
 }
 
 #[derive(Clone)]

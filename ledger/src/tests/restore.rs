@@ -119,6 +119,7 @@ type Attempted<T> = Result<T, RestoreError<DiskFull>>;
 struct Machine {
     target: RestoreTarget,
     capacity: Capacity,
+    today: Option<Date>,
     disk: Disk,
     files: MemoryDevice,
     seed: u64,
@@ -131,6 +132,7 @@ impl Machine {
             target: RestoreTarget { backup: 1, map, groups: groups.to_vec(), parts: PARTS },
             // One shard has more holds than this capacity, which must not stop a restore.
             capacity: Capacity { holds: 1, ..Capacity::default() },
+            today: None,
             disk: Disk::default(),
             files: MemoryDevice::default(),
             seed: 0,
@@ -178,7 +180,10 @@ impl Machine {
     fn restore(&mut self, rows: &[Change]) -> Attempted<Vec<RestoredGroup>> {
         let (builders, books) = self.standby(rows)?;
         let mut restored = Vec::new();
-        for (builder, group) in builders.into_iter().zip(&self.target.groups) {
+        for (mut builder, group) in builders.into_iter().zip(&self.target.groups) {
+            if let Some(today) = self.today {
+                builder.limit_date(today, &books);
+            }
             let genesis = self.genesis(*group);
             restored.push(builder.finish(&mut self.disk, &mut self.files, &genesis, self.capacity, &books)?);
         }
@@ -389,6 +394,49 @@ fn a_restored_group_keeps_its_clocks_and_fences_although_its_nodes_clocks_are_be
     for ((mut group, _), debit) in restored(OWNERS, &rows).into_iter().zip([1, 11]) {
         let next = group.ledger.timeline().next();
         assert_eq!((next.date, next.timestamp > CUT), (Date(30), true));
+        let late = Transfer { effective_at: Date(19), ..move_money(2, debit, debit + 1, 1) };
+        assert_eq!(group.transfer(late), Some(rejected(Reason::PeriodClosed)));
+    }
+}
+
+/// Restores a backup at the date 10. It has a hold that ends at 25, and rows of a clock that was ahead, at 40.
+fn restored_from_the_future(closed_before: Option<Date>) -> [(LedgerFixture, Genesis); 2] {
+    let mut old = old_cluster();
+    old[0].0.committed(&create_hold(1, 11, 12, 3, Span(25)));
+    let mut rows = read(&mut old, ChangeFilter::ALL).rows;
+    let definition = AccountId::of_ledger(1);
+    let update = Update { closed_before, ..Update::of(definition, 1) };
+    let transitions = [
+        Transition::Created((NewAccount::new(definition, 1), None)),
+        Transition::Updated(update.applied_to(AccountControls::default())),
+    ];
+    rows.extend(transitions.map(|transition| Change {
+        at: Date(40).into(),
+        txn: TxnId { id: TransferId(1), first: definition },
+        by: None,
+        what: ChangeContent::Transition(Box::new(transition)),
+    }));
+    let mut machine = Machine { today: Some(Date(10)), ..Machine::new(OWNERS, &[G1, G2]) };
+    machine.restore(&rows).unwrap();
+    machine.start()
+}
+
+#[test]
+fn dates_in_the_future_do_not_end_holds_early() {
+    let [_, (mut g2, _)] = restored_from_the_future(None);
+    let next = g2.ledger.timeline().next();
+    assert_eq!((next.date, next.timestamp > CUT), (Date(10), true));
+    for (time, held) in [(24, 3), (25, 0)] {
+        g2.time = time;
+        g2.run([]);
+        assert_eq!(g2.totals_of(11)[0], held, "at {time}");
+    }
+}
+
+#[test]
+fn a_period_that_was_closed_in_the_future_stays_closed() {
+    for ((mut group, _), debit) in restored_from_the_future(Some(Date(20))).into_iter().zip([1, 11]) {
+        assert_eq!(group.ledger.date(), Date(20));
         let late = Transfer { effective_at: Date(19), ..move_money(2, debit, debit + 1, 1) };
         assert_eq!(group.transfer(late), Some(rejected(Reason::PeriodClosed)));
     }

@@ -1,9 +1,14 @@
 //! Reads and verifies a backup up to a cut in one pass, which can be saved and continued.
+//!
+//! Verifications, standbys and restores all read through it. So a rule about a backup's content belongs here or in the
+//! [`Verifier`], and a backup that verifies also restores.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use drachma_ledger::backup::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
-use drachma_ledger::backup::{Replay, SettingsSearch, Verifier};
+use drachma_ledger::backup::{LedgerSums, Replay, SettingsSearch, Verifier};
+use drachma_ledger::restore::check_books;
 use drachma_protocol::model::{Change, Key, KeyParts, PeriodFence};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{from_stored, to_vec, wire_struct};
@@ -32,6 +37,8 @@ pub struct VerifiedBooks {
     pub books: Replay,
     /// The number of transactions below the cut.
     pub transactions: u64,
+    /// The sums of each ledger at the cut.
+    pub ledgers: BTreeMap<u32, LedgerSums>,
     /// With [`KeyChoice::WithoutLost`]: the keys that are unknown at the cut. Settings that are certain stay.
     pub lost: Option<KeyParts>,
     /// See [`Replay::remove_forged_keys`].
@@ -210,6 +217,8 @@ impl<'a> VerifiedReader<'a> {
         self.state.closings.scrub(&self.scratch)?;
         let cut = self.cut;
         let transactions = self.transactions();
+        let ledgers = self.state.verifier.sums().map_err(|cause| self.parts.books_error(cause))?;
+        check_books(&self.parts.backup.origin().layout, self.books()).map_err(|cause| self.parts.books_error(cause))?;
         let (mut books, has_keys) = match self.crossing.take() {
             Some((part, before)) => self.read_beyond_cut(part, &before).await?,
             None => (self.state.verifier.books, self.parts.tip.has_keys_at(cut)),
@@ -243,6 +252,7 @@ impl<'a> VerifiedReader<'a> {
         Ok(VerifiedBooks {
             books,
             transactions,
+            ledgers,
             lost,
             forged,
             unfinished,

@@ -93,7 +93,6 @@ impl Backup {
         if let Some(id) = ids.find(self).await? {
             return Err(wrong(format!("id {id} has two outcomes")));
         }
-        let ledgers = reader.verifier().sums().map_err(wrong)?;
         let checks = reader.verifier().checks;
         let periods = reader.verifier().periods.clone();
         let verified = reader.finish(KeyChoice::WithoutLost).await?;
@@ -102,11 +101,11 @@ impl Backup {
             transactions: verified.transactions,
             checks,
             checked: (checks > 0).then_some(self.last.tip.checked),
-            ledgers,
             definitions,
             periods,
             late: self.own_late_postings(&verified.books),
             settings: LedgerSettings::of(&verified),
+            ledgers: verified.ledgers,
             wrong_closings: verified.wrong_closings,
         })
     }

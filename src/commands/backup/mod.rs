@@ -136,7 +136,9 @@ async fn verify(backup: &Backup, old: Option<&Backup>, max_age: Option<MaxAge>, 
     // Verifying may take hours, in which the backup's writer goes on.
     let age = backup.age();
     let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify_covering(old)).await?;
-    let exit = print(backup, old, age, &verified, &backup.users().await?, format)?;
+    let saved = backup.users().await?;
+    restore::rehearse(backup, &saved)?;
+    let exit = print(backup, old, age, &verified, &saved, format)?;
     if old.is_some_and(|old| old.cluster() != backup.cluster()) {
         output::remark(
             "warning: only the ledger is covered. The cluster was restored since the old backup, and keys are not \

@@ -127,7 +127,7 @@ pub(super) fn describe(users: &KnownUsers) -> String {
 }
 
 /// The list of a backup without what was revoked directly, and the number of those tokens and certificates.
-fn effective_list(users: &KnownUsers, settings: &Settings) -> Result<Option<(String, usize)>, Failure> {
+pub(super) fn effective_list(users: &KnownUsers, settings: &Settings) -> Result<Option<(String, usize)>, Failure> {
     let Some(list) = &users.list else { return Ok(None) };
     let domain = Domain::new(settings.tls_domain());
     let mut text = AccessText::parse(list.text.clone(), Path::new("the backup's access list"), &domain)?;

@@ -15,6 +15,7 @@ use drachma_ledger::restore::{GroupBuilder, GroupCheckpoint, GroupRows, RestoreE
 use drachma_ledger::snapshot::mirror::SnapshotCopy;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::time::Date;
 
 use super::files::{self, CompleteSnapshot, DataLayout};
 use super::format::sync_entry;
@@ -171,6 +172,11 @@ impl OfflineGroup {
     /// As [`GroupBuilder::checkpoint`].
     pub fn checkpoint(&mut self, slot: Slot) -> Result<GroupCheckpoint, RestoreError<StorageError>> {
         self.builder.checkpoint(&mut self.snapshots, slot)
+    }
+
+    /// See [`GroupBuilder::limit_date`].
+    pub fn limit_date(&mut self, today: Date, books: &Replay) {
+        self.builder.limit_date(today, books);
     }
 
     /// Writes and checks the snapshot from which its replicas start.

@@ -12,14 +12,15 @@ use drachma_ledger::backup::Verifier;
 use drachma_ledger::backup::chain::{
     BackupCorruption, BackupHeader, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP,
 };
-use drachma_protocol::ids::{AccountId, ClusterId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, ClusterId, ShardId, TransferId, TxnId};
 use drachma_protocol::message::changes::{ShardKeys, StreamOrigin};
 use drachma_protocol::message::command::FORMAT;
 use drachma_protocol::message::cut::StateCheck;
 use drachma_protocol::model::{
     AccountControls, AccountSelector, AccountType, Change, ChangeContent, ChartLine, Checksums, Decision, Key,
-    KeyParts, LedgerSetting, NewAccount, Operation, Outcome, OutcomeChange, PeriodFence, Posting, PostingKind, Record,
-    Sides, Transfer, Transition, TxnName, Update, Value,
+    KeyParts, LEDGERS_LIMIT, LedgerSetting, NewAccount, Operation, Outcome, OutcomeChange, PendingState,
+    PendingTransfer, PeriodFence, Posting, PostingKind, Reason, Record, Sides, Transfer, Transition, TxnName, Update,
+    Value,
 };
 use drachma_protocol::placement::access::{AccessList, AccessVersion};
 use drachma_protocol::placement::layout::Layout;
@@ -358,6 +359,47 @@ async fn intact_objects_with_wrong_books_are_refused() {
     ] {
         let message = verify_error(&write_backup(&parts).await.0).await;
         assert!(message.contains(text), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn what_no_group_could_take_fails_a_verification_as_it_fails_a_restore() {
+    let transition = |transition| row(2, 1, ChangeContent::Transition(Box::new(transition)));
+    let created = |id, ledger| transition(Transition::Created((NewAccount::new(id, ledger), None)));
+    let outcome = |first, reason| {
+        let id = TxnId { id: TransferId(1), first };
+        let decided = OutcomeChange { id, outcome: Outcome::Rejected(reason), digest: None, blame: None, record: None };
+        row(2, 1, ChangeContent::Outcome(decided.into()))
+    };
+    let ended = PendingTransfer {
+        transfer: transfer(1, 1),
+        sides: Sides::Both,
+        made_at: Date(0),
+        timeout: None,
+        expires_at: None,
+        state: PendingState::Open,
+        ended_at: Some(Date(1)),
+        posted: 0,
+        begun_by: TxnId::default(),
+        ended_by: None,
+    };
+    let nowhere = AccountId::name_home(ShardId(2));
+    let of_one_shard = (10..).map(AccountId).filter(|id| origin().layout.shard_of(*id) == Some(ShardId(0)));
+    let many_ledgers = of_one_shard.zip(2..).take(LEDGERS_LIMIT).map(|(id, ledger)| created(id, ledger)).collect();
+    for (rows, text) in [
+        (vec![outcome(AccountId(1), Reason::IdConflict)], "has two outcomes"),
+        (vec![outcome(nowhere, Reason::Cancelled)], "has an outcome, but is in no shard"),
+        (vec![created(nowhere, 1)], "is in no shard"),
+        (vec![created(AccountId::name_home(ShardId(0)), 1)], "has a reserved number"),
+        (vec![transition(Transition::Hold(ended))], "that has ended"),
+        (many_ledgers, "ledgers"),
+    ] {
+        let (directory, backup) = write_backup(&[changes(5, rows)]).await;
+        let message = verify_error(&directory).await;
+        assert!(message.contains(text), "{message}");
+        let scratch = tempfile::NamedTempFile::new().unwrap();
+        let reader = backup.read_verified(backup.end(), scratch.path(), None).await.unwrap();
+        assert_eq!(reader.finish(KeyChoice::All).await.err().map(|error| error.to_string()), Some(message));
     }
 }
 

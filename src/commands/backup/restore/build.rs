@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 use drachma_actors::bootstrap::{RestoredDisk, restored_groups};
 use drachma_backup::{Backup, Error, KeyChoice, VerifiedReader};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
-use drachma_formats::date;
 use drachma_ledger::backup::Replay;
 use drachma_ledger::restore::{RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, check_outcomes};
 use drachma_node::storage::{self, RestoreDirectory};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::model::Change;
-use drachma_protocol::time::{Date, Span, Timestamp};
+use drachma_protocol::time::Timestamp;
 
 use super::report::{self, RestoreSummary};
 use super::workers::{Workers, write_failure};
@@ -33,8 +32,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// The time until the next checkpoint, in multiples of the time that the last one took. Each links all files again, so
 /// a fixed interval would make a restore quadratic.
 const WORK_PER_CHECKPOINT: u32 = 20;
-/// How far the backup's dates may be ahead of this machine's clock.
-const CLOCK_TOLERANCE: Span = Span::from_millis(1_000);
 
 /// The nodes of a prepared configuration that are restored into a directory on this machine.
 pub(in crate::commands::backup) struct Destination<'a> {
@@ -89,7 +86,7 @@ impl<'a> Destination<'a> {
             pass.checkpoint(end, saved).await.map(|()| verified)
         };
         let verified = with_progress(backup.activity(), "restored", Box::pin(update)).await?;
-        report::warn(&verified);
+        report::warn(&self.source, &verified);
         // A standby is also the daily verification, so it gives the verdict of `backup verify`.
         if !verified.wrong_closings.is_empty() || backup.own_late_postings(&verified.books).is_some() {
             return Err(Failure::failed("the figures of a closed period have changed")
@@ -109,11 +106,6 @@ impl<'a> Destination<'a> {
         if self.is_restored() && directory.manifest().map_err(write_failure)?.is_none() {
             return remove(directory).map(|()| None);
         }
-        if backup.complete_before() > Date(date::now()) + CLOCK_TOLERANCE {
-            output::remark(
-                "warning: the backup ends in this machine's future; check the clock, or the restore may fail",
-            );
-        }
         let manifest = self.manifest(&directory, backup)?;
         let target = manifest.target().clone();
         let mut pass = Pass::begin(&directory, manifest)?;
@@ -124,14 +116,13 @@ impl<'a> Destination<'a> {
         };
         let read = async { pass.read(backup, self.source.cut).await?.finish(keys).await.map_err(read_failure) };
         let verified = with_progress(backup.activity(), "restored", Box::pin(read)).await?;
-        report::warn(&verified);
+        report::warn(&self.source, &verified);
         let summary = RestoreSummary::new(&self.source, &verified);
 
         let books = Arc::new(verified.books);
         let finish = pass.workers.finish(self.settings, self.capacity(), &books);
         let groups = with_status("writing and checking the snapshots", finish).await?;
         check_outcomes(&target, &books, &groups).map_err(Failure::failed)?;
-        check_clock(&groups)?;
         self.install(&directory, &groups).await?;
         if target.groups == self.groups() {
             remove(directory)?;
@@ -223,16 +214,6 @@ fn read_failure(error: Error) -> Failure {
 
 fn remove(directory: Arc<RestoreDirectory>) -> Result<(), Failure> {
     Arc::into_inner(directory).expect("the workers have ended").remove().map_err(write_failure)
-}
-
-/// A group's dates never go back, so a clock that is behind would misdate new payments, and delay the expiry of holds.
-fn check_clock(groups: &[RestoredGroup]) -> Result<(), Failure> {
-    let latest = groups.iter().map(|group| group.date).max().unwrap_or(Date(0));
-    if latest <= Date(date::now()) + CLOCK_TOLERANCE {
-        return Ok(());
-    }
-    Err(Failure::failed(format!("the backup has dates in this machine's future, up to {}", date::show(latest.0)))
-        .hint("correct the clock or wait, and repeat the command"))
 }
 
 /// One run over the backup, from the last checkpoint on.

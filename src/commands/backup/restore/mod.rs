@@ -19,7 +19,7 @@ use drachma_protocol::stream::ChangeCursor;
 
 pub(super) use self::build::Destination;
 use self::cut::CutArgs;
-pub(super) use self::prepare::configuration;
+pub(super) use self::prepare::{configuration, rehearse};
 use super::users;
 use crate::cli::backups::{MaxAge, describe_age, warn_if_stale};
 use crate::cli::exit::{Exit, Failure, Outcome};

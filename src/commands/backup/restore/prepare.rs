@@ -6,17 +6,44 @@ use std::path::Path;
 use drachma_backup::{Backup, KnownUsers, moment};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
 use drachma_formats::bytes::to_hex;
+use drachma_formats::date;
 use drachma_node::storage::private;
 use drachma_protocol::stream::ChangeCursor;
-use drachma_protocol::time::Timestamp;
+use drachma_protocol::time::{Date, Span, Timestamp};
 
-use super::RestoreArgs;
+use super::{RestoreArgs, report};
 use crate::cli::data_dir;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
 use crate::commands::backup::users;
 use crate::local::{data, tls};
+
+/// How far a backup may be ahead of this machine's clock before its dates count as wrong.
+pub(super) const CLOCK_TOLERANCE: Span = Span::from_millis(60_000);
+
+/// The current date, if the cut is in this machine's future. No change has a date beyond its timestamp.
+fn date_if_ahead(cut: Timestamp) -> Option<Date> {
+    let now = Date(date::now());
+    (cut > Timestamp::from(now + CLOCK_TOLERANCE)).then_some(now)
+}
+
+/// Does what `--prepare` does with the backup's content, for a sample cluster, and warns as it would.
+///
+/// # Errors
+/// If no configuration can restore the backup.
+pub(in crate::commands::backup) fn rehearse(backup: &Backup, saved: &KnownUsers) -> Result<(), Failure> {
+    let text = configuration(&Settings::sample(), backup, backup.end(), RestoredKeys::All)?;
+    let settings = Settings::parse(&text, "the backup's cluster")
+        .map_err(|error| Failure::failed(format!("the backup cannot be restored: {error}")))?;
+    users::effective_list(saved, &settings).map_err(|failure| {
+        Failure::failed(failure.message).hint("the backup can only be restored with --access FILE")
+    })?;
+    if let Some(source) = settings.restore_source() {
+        report::warn_of_future(&source);
+    }
+    Ok(())
+}
 
 /// The configuration of a cluster with the nodes and groups of `template` that restores this backup. It has no users.
 pub(in crate::commands::backup) fn configuration(
@@ -26,7 +53,7 @@ pub(in crate::commands::backup) fn configuration(
     keys: RestoredKeys,
 ) -> Result<String, Failure> {
     let end = format!("{}-{}", backup.last_object(), to_hex(backup.hash()));
-    let source = RestoreSource { cluster: backup.cluster(), cut, backup: end, keys };
+    let source = RestoreSource { cluster: backup.cluster(), cut, backup: end, keys, date: date_if_ahead(cut) };
     Ok(template.for_restore(&source, backup.origin(), crate::id::random()?))
 }
 
@@ -74,6 +101,9 @@ pub(super) async fn prepare(
     let data = args.into.clone().unwrap_or_else(|| template.data_dir().to_owned());
     let template = template.with_data_dir(data);
     let mut text = configuration(&template, backup, cut, args.keys())?;
+    if let Some(source) = Settings::parse(&text, template.origin())?.restore_source() {
+        report::warn_of_future(&source);
+    }
     if let Some(users) = users::choose(saved, args.access.as_deref(), &template)? {
         if !users.is_override {
             users::warn_of_later_revocations(&users, &old_tls)?;

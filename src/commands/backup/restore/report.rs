@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use drachma_backup::VerifiedBooks;
+use drachma_admin::count;
+use drachma_backup::{VerifiedBooks, moment};
 use drachma_config::{RestoreSource, Settings};
 use drachma_formats::date;
+use drachma_ledger::backup::Replay;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::{Key, PeriodFence};
+use drachma_protocol::model::{Key, PendingTransfer, PeriodFence};
 use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::Date;
 
+use super::prepare::CLOCK_TOLERANCE;
 use crate::cli::backups::{warn_of_late_postings, warn_of_wrong_closings};
 use crate::cli::exit::{Exit, Outcome};
 use crate::cli::output::{self, Cell, Format};
@@ -59,7 +63,11 @@ pub(super) fn next_steps(settings: &Settings, data: &Path, only: Option<NodeId>)
 }
 
 /// Warns of everything in which the new cluster differs from the old one at the cut.
-pub(super) fn warn(verified: &VerifiedBooks) {
+pub(super) fn warn(source: &RestoreSource, verified: &VerifiedBooks) {
+    warn_of_future(source);
+    if let Some(today) = source.date {
+        warn_of_future_terms(today, &verified.books);
+    }
     warn_of_forged_keys(&verified.forged);
     for closing in &verified.unfinished {
         output::remark(format!(
@@ -80,6 +88,40 @@ pub(super) fn warn(verified: &VerifiedBooks) {
     }
     if !verified.is_checked {
         output::remark("The last changes obey all rules, but the backup has no later digest of the cluster to compare");
+    }
+}
+
+/// Warns if the backup reaches into the future.
+pub(super) fn warn_of_future(source: &RestoreSource) {
+    if let Some(today) = source.date {
+        output::remark(format!(
+            "warning: the backup reaches into the future, to {}. Either this machine's clock is behind, or the cluster's \
+             clocks were ahead. A restore keeps those dates, but continues from {}; see \
+             docs/operations/backup.md#dates-in-the-future",
+            moment(source.cut),
+            date::show(today.0)
+        ));
+    }
+}
+
+/// Warns of the holds and closings that clocks have misdated, and that a restore cannot correct.
+fn warn_of_future_terms(today: Date, books: &Replay) {
+    let is_late = |hold: &PendingTransfer| {
+        hold.expires_at.zip(hold.timeout).is_some_and(|(end, timeout)| end > today + timeout + CLOCK_TOLERANCE)
+    };
+    let late = books.holds().filter(|(hold, _)| is_late(hold)).count() as u64;
+    if late > 0 {
+        output::remark(format!(
+            "warning: {} will expire late, at the dates that they show. Capture or release them when they are due",
+            count(late, "open hold")
+        ));
+    }
+    let closed = books.accounts().map(|account| account.controls.closed_before).max();
+    if let Some(closed) = closed.filter(|closed| *closed > today) {
+        output::remark(format!(
+            "warning: a period is closed before {}, so the new cluster must continue from that date instead",
+            date::show(closed.0)
+        ));
     }
 }
 

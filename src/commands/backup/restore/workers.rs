@@ -10,6 +10,7 @@ use drachma_ledger::restore::{GroupCheckpoint, GroupRows, RestoreError, RestoreM
 use drachma_node::storage::{OfflineGroup, RestoreDirectory, StorageError};
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::time::Date;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cli::exit::Failure;
@@ -21,7 +22,13 @@ const QUEUED_BATCHES: usize = 32;
 enum Job {
     Add(GroupRows),
     Checkpoint(Slot, oneshot::Sender<GroupCheckpoint>),
-    Finish { genesis: Box<Genesis>, capacity: Capacity, books: Arc<Replay>, reply: oneshot::Sender<RestoredGroup> },
+    Finish {
+        genesis: Box<Genesis>,
+        date: Option<Date>,
+        capacity: Capacity,
+        books: Arc<Replay>,
+        reply: oneshot::Sender<RestoredGroup>,
+    },
 }
 
 /// The threads of all groups, in the order of the manifest. Dropping this waits for them to end.
@@ -76,6 +83,7 @@ impl Workers {
     ) -> Result<Vec<RestoredGroup>, Failure> {
         let job = |group, reply| Job::Finish {
             genesis: Box::new(settings.genesis(group)),
+            date: settings.restore_source().and_then(|source| source.date),
             capacity,
             books: Arc::clone(books),
             reply,
@@ -130,7 +138,10 @@ fn work(mut group: OfflineGroup, mut queue: mpsc::Receiver<Job>) -> Result<(), R
         match job {
             Job::Add(rows) => group.add(rows)?,
             Job::Checkpoint(slot, reply) => _ = reply.send(group.checkpoint(slot)?),
-            Job::Finish { genesis, capacity, books, reply } => {
+            Job::Finish { genesis, date, capacity, books, reply } => {
+                if let Some(date) = date {
+                    group.limit_date(date, &books);
+                }
                 _ = reply.send(group.finish(&genesis, capacity, &books)?);
                 break;
             }
