@@ -170,4 +170,9 @@ fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
     let ListedRows::Pending(holds) = new.rows(G2, ListOf::Pending(AccountId(1001)), None) else { panic!("pending") };
     assert_eq!(holds[0].state, PendingState::Open);
     new.run_cli(0, "cluster audit");
+
+    // The first change after this moment is one from the future, and the last payment follows it.
+    let later = new.scratch.path("later");
+    new.run_cli(0, &format!("backup {later}"));
+    new.assert_cli(2, &format!("backup restore {later} --at {} --prepare cut.toml", now().0), "would be lost");
 }

@@ -9,6 +9,7 @@ use drachma_protocol::model::{Change, TxnName};
 use drachma_protocol::stream::{ChangeCursor, CursorError};
 use drachma_protocol::time::{Date, GivenDate, Timestamp};
 
+use super::prepare::date_if_ahead;
 use crate::cli::backups::with_progress;
 use crate::cli::exit::Failure;
 use crate::cli::output;
@@ -83,10 +84,26 @@ async fn at_date(backup: &Backup, date: Date, url: &str) -> Result<Timestamp, Fa
     announce(date);
     match backup.first_dated(date).await? {
         Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
+        Some((cut, false)) if date_if_ahead(cut).is_some() => {
+            refuse_earlier_dates(backup, cut, date).await.map(|()| cut)
+        }
         Some((cut, false)) => Ok(cut),
         None if date <= backup.complete_before() => Ok(backup.end()),
         None => Err(beyond_end(backup, "date", url)),
     }
+}
+
+/// Changes with true dates may follow those of a clock that was ahead. A cut at the first of the latter would drop them,
+/// although they are before the chosen date.
+async fn refuse_earlier_dates(backup: &Backup, cut: Timestamp, date: Date) -> Result<(), Failure> {
+    let mut windows = backup.windows(cut);
+    while let Some(window) = windows.next().await? {
+        if let Some(row) = window.rows.iter().find(|row| row.at.timestamp >= cut && row.at.date < date) {
+            let reason = format!("{} follows changes that are dated in the future, and would be lost", describe(row));
+            return Err(Failure::usage(reason).hint("choose the cut with --before or --cursor"));
+        }
+    }
+    Ok(())
 }
 
 async fn before_transaction(backup: &Backup, text: &str, url: &str) -> Result<Timestamp, Failure> {

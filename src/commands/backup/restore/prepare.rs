@@ -23,7 +23,7 @@ use crate::local::{data, tls};
 pub(super) const CLOCK_TOLERANCE: Span = Span::from_millis(60_000);
 
 /// The current date, if the cut is in this machine's future. No change has a date beyond its timestamp.
-fn date_if_ahead(cut: Timestamp) -> Option<Date> {
+pub(super) fn date_if_ahead(cut: Timestamp) -> Option<Date> {
     let now = Date(date::now());
     (cut > Timestamp::from(now + CLOCK_TOLERANCE)).then_some(now)
 }
