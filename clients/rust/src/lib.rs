@@ -660,11 +660,15 @@ async fn discover(options: &Options, dialer: &Dialer, last: &mut ClientError) ->
             let fetch = timeout(map_timeout, router::fetch_map(link, MapCall::default())).await;
             fetch.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         });
-        match race::race_ok(fetch.collect(), Hedging::new().delay()).await {
+        let errors = match race::race_ok(fetch.collect(), Hedging::new().delay()).await {
             Ok(found) => return Some(found),
-            Err(errors) => *last = connection::most_informative(errors)?.into(),
-        }
-        if !matches!(last, ClientError::Unreachable(_) | ClientError::Waiting(_)) {
+            Err(errors) => errors,
+        };
+        // One node with a wrong certificate refuses faster than the others respond, and must not speak for them.
+        let may_respond =
+            map_timeout < MAX_MAP_TIMEOUT && errors.iter().any(|error| matches!(error, ConnectionError::Silent(_)));
+        *last = connection::most_informative(errors)?.into();
+        if !may_respond && !matches!(last, ClientError::Unreachable(_) | ClientError::Waiting(_)) {
             return None;
         }
         // A slow node continues to connect meanwhile, and the next round waits longer for its response.
