@@ -248,6 +248,12 @@ impl Connection {
         }
     }
 
+    /// Whether no request waits for a response.
+    pub(crate) fn is_idle(&self) -> bool {
+        let in_flight = self.in_flight();
+        in_flight.waiting.is_empty() && in_flight.late.is_empty()
+    }
+
     /// Whether any response has ever arrived.
     pub(crate) fn has_responded(&self) -> bool {
         self.in_flight().responses > 0
@@ -280,7 +286,7 @@ impl Connection {
         }
     }
 
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         self.budget.close();
         let mut in_flight = self.in_flight();
         in_flight.closed = true;

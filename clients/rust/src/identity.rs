@@ -11,8 +11,8 @@ pub enum Identity {
     /// The file named by `DRACHMA_IDENTITY`, else `data/tls/owner.pem` if it exists, else none.
     #[default]
     Discover,
-    /// A file from `drachma access cert user`. It is read for each new connection, so it can be renewed without a
-    /// restart.
+    /// A file from `drachma access cert user`. When it changes, the client moves to new connections within seconds, so
+    /// it can be renewed without a restart.
     File(PathBuf),
     /// Plain connections, for a cluster without TLS.
     None,

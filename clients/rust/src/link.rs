@@ -4,16 +4,21 @@
 //! costs another node a handshake, just when thousands of clients fail over. So a tunnel is only tried if a request
 //! needs the node or tunnels have helped before, never right after a direct connection has ended, and with a longer
 //! backoff.
+//!
+//! When the identity file changes, the link moves to a new connection, so that nodes see which certificate the client
+//! has now. The old connection stays until its requests are answered, and for good if the node refuses the new file.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::Welcome;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backoff::Backoff;
@@ -24,6 +29,12 @@ use crate::dial::Dialer;
 const HEAD_START: Duration = Duration::from_millis(200);
 /// Time without tunnels after a direct connection has ended. A failover takes less.
 const FAILOVER_GRACE: Duration = Duration::from_secs(1);
+/// Interval at which the identity file is checked for a change.
+const IDENTITY_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time for which a replaced connection waits for its responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which a replaced connection is checked for requests.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Called when the node becomes reachable (true) or unreachable (false).
 pub(crate) type OnChange = Box<dyn Fn(bool) + Send + Sync>;
@@ -169,8 +180,9 @@ impl Link {
     }
 }
 
-/// Connects once, and runs the connection until it ends.
+/// Connects once, and runs the connection and its replacements until one fails.
 async fn run(shared: Arc<LinkState>) {
+    let mut file_time = shared.identity_modified();
     // Boxed, because handshakes are large and rare.
     let opened = Box::pin(shared.connect()).await;
     shared.is_wanted.store(false, Ordering::Relaxed);
@@ -178,21 +190,27 @@ async fn run(shared: Arc<LinkState>) {
         Err(ConnectionError::Identity(why)) => Some(why.clone()),
         _ => None,
     };
-    let (established, way) = match opened {
+    let (mut established, way) = match opened {
         Ok(opened) => opened,
         Err(error) => return shared.set_down(error, shared.backoff().pause()),
     };
     tracing::debug!(address = %shared.address, node = %established.welcome.node, ?way, "connected");
     (shared.on_change)(true);
-    let welcome = established.welcome.clone();
-    let (connection, driver) = ConnectionDriver::new(established);
-    shared.state.send_replace(ConnectionState::Up(Arc::clone(&connection), welcome));
-    // Waiting requests immediately look for another node, so the state must change before they are informed.
-    let on_end = |error: &ConnectionError| {
-        shared.dialer.disconnections.fetch_add(1, Ordering::Relaxed);
-        shared.record_failure(error);
+    let mut replaced = JoinSet::new();
+    let (connection, error) = loop {
+        let welcome = established.welcome.clone();
+        let (connection, driver) = ConnectionDriver::new(established);
+        shared.state.send_replace(ConnectionState::Up(Arc::clone(&connection), welcome));
+        // Waiting requests immediately look for another node, so the state must change before they are informed.
+        let mut running = Box::pin(driver.run(on_end(Arc::clone(&shared), Arc::clone(&connection))));
+        established = tokio::select! {
+            biased;
+            error = &mut running => break (connection, error),
+            renewed = shared.reopen_with_new_identity(&mut file_time, way) => renewed,
+        };
+        while replaced.try_join_next().is_some() {}
+        replaced.spawn(drain(ClosedOnDrop(connection), running));
     };
-    let error = driver.run(on_end).await;
     if way == ConnectionPath::Direct {
         shared.tunnels().not_before = Instant::now() + FAILOVER_GRACE;
     }
@@ -205,7 +223,72 @@ async fn run(shared: Arc<LinkState>) {
     }
 }
 
+/// Records the end of a connection, unless it has been replaced.
+fn on_end(shared: Arc<LinkState>, connection: Arc<Connection>) -> impl FnOnce(&ConnectionError) {
+    move |error| {
+        let is_current = matches!(&*shared.state.borrow(), ConnectionState::Up(up, _) if Arc::ptr_eq(up, &connection));
+        if is_current {
+            shared.dialer.disconnections.fetch_add(1, Ordering::Relaxed);
+            shared.record_failure(error);
+        }
+    }
+}
+
+/// Informs the requests of a replaced connection when its task ends, for whatever reason.
+struct ClosedOnDrop(Arc<Connection>);
+
+impl Drop for ClosedOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// Runs a replaced connection until its requests are answered.
+async fn drain(connection: ClosedOnDrop, running: impl Future<Output = ConnectionError>) {
+    let idle = async {
+        // A request may have chosen this connection, and not be sent yet.
+        sleep(DRAIN_INTERVAL).await;
+        while !connection.0.is_idle() {
+            sleep(DRAIN_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        _ = running => {}
+        _ = timeout(DRAIN_TIMEOUT, idle) => {}
+    }
+}
+
 impl LinkState {
+    fn identity_modified(&self) -> Option<SystemTime> {
+        self.dialer.identity.as_ref()?.metadata().and_then(|file| file.modified()).ok()
+    }
+
+    /// Waits until the identity file is no longer that of the time `known`, and the node accepts it.
+    async fn reopen_with_new_identity(
+        &self,
+        known: &mut Option<SystemTime>,
+        way: ConnectionPath,
+    ) -> EstablishedConnection {
+        if self.dialer.identity.is_none() {
+            return pending().await;
+        }
+        loop {
+            sleep(IDENTITY_INTERVAL).await;
+            let modified = self.identity_modified();
+            if modified.is_none() || modified == *known {
+                continue;
+            }
+            let opened = match (way, self.node) {
+                (ConnectionPath::Tunnel, Some(node)) => Box::pin(self.dialer.tunnel(node, None)).await.ok(),
+                _ => Box::pin(self.dialer.open(&self.address, self.node, &AtomicBool::new(false))).await.ok(),
+            };
+            if let Some(established) = opened {
+                *known = modified;
+                return established;
+            }
+        }
+    }
+
     async fn connect(&self) -> Result<(EstablishedConnection, ConnectionPath), ConnectionError> {
         let accepted = AtomicBool::new(false);
         let mut direct = pin!(self.dialer.open(&self.address, self.node, &accepted));
