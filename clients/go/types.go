@@ -471,7 +471,7 @@ type ClusterNode struct {
 	ErasedBefore time.Time `json:"erased_before,omitzero"`
 	// Such as `n1`.
 	ID string `json:"id"`
-	// `up`, `down`, or `unreachable` if it does not respond although other nodes hear it.
+	// `up`, `down`, `unreachable` if only other nodes hear it, or `refused` if a certificate is not accepted.
 	State string `json:"state"`
 	// The time since its process started.
 	UptimeSeconds int64 `json:"uptime_seconds,omitzero"`

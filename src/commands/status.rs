@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use drachma_admin::health::{Health, ProblemReports};
 use drachma_admin::placement::PlacementOverview;
-use drachma_admin::replicas::{self, Absence, SurveyedGroup, SurveyedReplica};
+use drachma_admin::replicas::{Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::{MemberState, Role, node};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
@@ -63,7 +63,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     let (health, moves, nodes, overview) =
         tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), PlacementOverview::take(admin));
     let placement_outage = health.placement_outage();
-    let Health { groups, placement, reports, .. } = health;
+    let Health { groups, placement, reports, refusals, .. } = health;
 
     let mut rows = Vec::new();
     for group in &groups {
@@ -72,7 +72,7 @@ async fn show_replicas(context: &Context) -> Outcome {
                 reports.of_replica(replica.node, group.id).map(|problem| problem.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
-            rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));
+            rows.push(replica_row(group.id, replica, admin.absence(&groups, replica.node), remarks));
         }
     }
     let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
@@ -98,6 +98,9 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     for hint in replacement_hints(context, &groups, &reports, &nodes).await {
         output::remark(hint);
+    }
+    for (node, why) in &refusals {
+        output::remark(format!("warning: {node} runs, but the connection is refused: {}", output::printable(why)));
     }
     if let Some(hint) = placement.and_then(|group| growth_hint(&group, nodes.keys().copied())) {
         output::remark(hint);
@@ -162,7 +165,7 @@ async fn replacement_hints(
     // A leader that has just lost its majority still reports that it serves.
     let serves = |group: &SurveyedGroup| group.leader().is_some() && reports.outage(group).is_none();
     let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || serves(group));
-    dead.retain(|node| replicas::absence(groups, *node) == Absence::Down && is_replaceable(*node));
+    dead.retain(|node| context.admin().absence(groups, *node) == Absence::Down && is_replaceable(*node));
     let mut spares: Vec<_> = up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))).collect();
     let map = if !dead.is_empty() && spares.len() > 1 {
         context.client.cluster_map(context.timeout.min(ZONES_TIMEOUT)).await.ok()
@@ -268,7 +271,8 @@ async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
     let mut statuses = node::statuses(&context.admin()).await;
     for node in &context.topology().nodes {
         let Some(status) = statuses.remove(&node.id) else {
-            rows.push(vec![Cell::text(node.id), Cell::None, Cell::text("down"), Cell::None, Cell::None]);
+            let absence = context.admin().absence(&[], node.id);
+            rows.push(vec![Cell::text(node.id), Cell::None, Cell::text(absence), Cell::None, Cell::None]);
             continue;
         };
         rows.extend(status.actors.into_iter().map(|actor| {

@@ -50,6 +50,12 @@ impl Client {
         }
     }
 
+    /// Why the last attempt to connect to a node for an operator's request has failed, if one side has refused the
+    /// other's identity.
+    pub fn refusal_of(&self, node: NodeId) -> Option<String> {
+        self.inner.router.operator_link(node)?.refusal()
+    }
+
     /// Sends any request to one node, once, over the same separate connection, and returns its first response. For
     /// tools that choose nodes and build requests themselves.
     ///

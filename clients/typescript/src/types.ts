@@ -476,7 +476,7 @@ export interface ClusterNode {
   erased_before?: string;
   /** Such as `n1`. */
   id: string;
-  /** `up`, `down`, or `unreachable` if it does not respond although other nodes hear it. */
+  /** `up`, `down`, `unreachable` if only other nodes hear it, or `refused` if a certificate is not accepted. */
   state: string;
   /** The time since its process started. */
   uptime_seconds?: number;

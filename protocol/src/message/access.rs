@@ -12,9 +12,12 @@ tolerant!(AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
 pub struct AccessCall {
     /// Whether to return the list's text.
     pub with_text: bool,
+    /// Whether to return a [`CertificateReport`].
+    #[serde(default)]
+    pub with_certificates: bool,
 }
 
-/// The response to [`AccessCall`] and [`DenyCall`]. The last four fields are empty for users who may not read the list.
+/// The response to [`AccessCall`] and [`DenyCall`]. The last five fields are empty for users who may not read the list.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct AccessPage {
     /// Whether the node knows that the cluster has a list. One that was created without TLS has none.
@@ -31,6 +34,34 @@ pub struct AccessPage {
     /// The serial number of the certificate that the node uses.
     #[serde(default)]
     pub serial: String,
+    /// The certificates in use, if they were asked for and the node has TLS.
+    #[serde(default)]
+    pub certificates: Option<CertificateReport>,
+}
+
+/// The CAs on which a node and its users depend. Each CA is given by its subject.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CertificateReport {
+    /// The CAs that the node trusts.
+    pub trusted: Vec<String>,
+    /// The issuer of the node's certificate.
+    pub issuer: String,
+    /// The issuer of its certificate for HTTPS; empty if it has none.
+    pub https_issuer: String,
+    /// For each user since the node's start, the valid certificates of its open connections and of its last one.
+    pub users: Vec<CertificateUse>,
+}
+
+/// A certificate that a user has presented to a node.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CertificateUse {
+    pub user: String,
+    pub serial: String,
+    pub issuer: String,
+    /// The start of its last connection, in microseconds since 1970.
+    pub connected: u64,
+    /// Whether it has an open connection.
+    pub is_open: bool,
 }
 
 /// Replaces the list. The response is that of a [`CatalogCall`](super::placer::CatalogCall): `Submitted` with the new

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::Range;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{DEFAULT_MAX_AMOUNT, Grant, Permission, UserName, UserRole};
@@ -12,6 +13,7 @@ use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::{Spanned, Value};
 
+use crate::certificate::{now, renewal_due_at};
 use crate::credentials::VerifiedIdentity;
 use crate::error::FileError;
 use crate::names::Domain;
@@ -36,7 +38,7 @@ pub struct Access {
     rescuers: BTreeSet<UserName>,
     // For each token: its user's rights, and its position in the text.
     tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
-    expiries: BTreeMap<TokenHash, Expiry>,
+    expiries: BTreeMap<TokenHash, TokenLifetime>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
     // The revoked certificates that are listed in the entry of a user.
@@ -44,6 +46,13 @@ pub struct Access {
     // The users that have a `max_amount`, even if it is `unlimited`.
     bounded: BTreeSet<UserName>,
     ledger_numbers: BTreeMap<String, u32>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct TokenLifetime {
+    expiry: Expiry,
+    /// When its renewal becomes due, in seconds since 1970.
+    due: i64,
 }
 
 /// Where in a user's entry to insert another token, or another revoked serial number.
@@ -370,11 +379,28 @@ impl Access {
 
     /// When a token expires, if it does.
     pub fn expiry(&self, token: TokenHash) -> Option<Expiry> {
-        self.expiries.get(&token).copied()
+        self.expiries.get(&token).map(|lifetime| lifetime.expiry)
+    }
+
+    /// Whether a token is still valid, but due for renewal, by the same rule as a certificate.
+    pub fn is_due(&self, token: TokenHash) -> bool {
+        self.expiries.get(&token).is_some_and(|lifetime| lifetime.due <= now() && !lifetime.expiry.has_passed())
+    }
+
+    /// The due tokens that their users depend on: those that are `in_use`, and those without a successor.
+    pub fn due_tokens(&self, in_use: &[TokenHash]) -> Vec<(UserName, TokenHash)> {
+        if !self.expiries.keys().any(|token| self.is_due(*token)) {
+            return Vec::new();
+        }
+        let lasts = |token: &TokenHash| self.expiries.get(token).is_none_or(|lifetime| lifetime.due > now());
+        let renewed: BTreeSet<UserName> =
+            self.tokens().filter(|(_, token)| lasts(token)).map(|(user, _)| user).collect();
+        let due = self.tokens().filter(|(_, token)| self.is_due(*token));
+        due.filter(|(user, token)| in_use.contains(token) || !renewed.contains(user)).collect()
     }
 
     pub fn expired_tokens(&self) -> Vec<TokenHash> {
-        self.expiries.iter().filter(|(_, expiry)| expiry.has_passed()).map(|(hash, _)| *hash).collect()
+        self.expiries.iter().filter(|(_, lifetime)| lifetime.expiry.has_passed()).map(|(hash, _)| *hash).collect()
     }
 
     pub fn tokens(&self) -> impl Iterator<Item = (UserName, TokenHash)> {
@@ -392,7 +418,10 @@ impl Access {
     ) -> Option<String> {
         let tokens = &self.users.get(user)?.tokens;
         let item = match expiry {
-            Some(expiry) => format!(r#"{{ hash = "{token}", expires = "{expiry}" }}"#),
+            Some(expiry) => {
+                let created = Expiry::after(Duration::ZERO)?;
+                format!(r#"{{ hash = "{token}", expires = "{expiry}", created = "{created}" }}"#)
+            }
             None => format!(r#""{token}""#),
         };
         Some(tokens.insert(text, &item))
@@ -492,12 +521,19 @@ fn ledger(written: &Spanned<Value>, numbers: &BTreeMap<String, u32>) -> Result<u
     number.map_err(|message| (written.span(), message.to_owned()))
 }
 
-fn token(written: &Value) -> Result<(TokenHash, Option<Expiry>), &'static str> {
+fn token(written: &Value) -> Result<(TokenHash, Option<TokenLifetime>), &'static str> {
     const FORM: &str = r#"the hash of a token, or { hash = "sha256:...", expires = "2027-03-01T00:00:00Z" }"#;
     let field = |key: &str| written.get(key).and_then(Value::as_str).ok_or(FORM);
     match written {
         Value::String(hash) => Ok((hash.parse()?, None)),
-        Value::Table(table) if table.len() == 2 => Ok((field("hash")?.parse()?, Some(field("expires")?.parse()?))),
+        Value::Table(table) if table.len() == 2 + usize::from(table.contains_key("created")) => {
+            let expiry: Expiry = field("expires")?.parse()?;
+            let created = if table.len() > 2 { field("created")?.parse::<Expiry>()?.seconds() } else { 0 };
+            Ok((
+                field("hash")?.parse()?,
+                Some(TokenLifetime { expiry, due: renewal_due_at(created, expiry.seconds()) }),
+            ))
+        }
         _ => Err(FORM),
     }
 }

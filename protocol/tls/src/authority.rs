@@ -1,5 +1,6 @@
 //! A cluster's own certificate authority.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
@@ -13,6 +14,8 @@ use crate::names::Domain;
 
 /// Validity of a CA in days: 20 years.
 const CA_DAYS: u16 = 7305;
+/// The start of the common name of every CA that Drachma creates.
+pub(crate) const CA_NAME: &str = "Drachma CA";
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -27,7 +30,7 @@ impl Authority {
     pub fn generate() -> Result<Authority, Error> {
         let key = new_key()?;
         // A unique name tells the old CA from the new one during a rotation.
-        let title = format!("Drachma CA {:016x}", xxhash_rust::xxh3::xxh3_64(key.der_bytes()));
+        let title = format!("{CA_NAME} {:016x}", xxhash_rust::xxh3::xxh3_64(key.der_bytes()));
         let mut params = params(&title, Vec::new(), CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -50,6 +53,10 @@ impl Authority {
 
     pub(crate) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
+    }
+
+    pub(crate) fn has_key_of(&self, certificate: &Certificate) -> bool {
+        certificate.public_key == self.issuer.key().subject_public_key_info()
     }
 
     /// The contents of `ca.pem`.
@@ -75,14 +82,29 @@ impl Authority {
         self.issue(domain, params(title, vec![name.to_owned()], days)?, vec![ClientAuth])
     }
 
-    fn issue(&self, domain: &Domain, mut params: CertificateParams, usages: Vec<Usage>) -> Result<String, Error> {
+    /// A new key, and a certificate with the names and dates of `old`. New dates would change its lifetime, or reopen
+    /// the time within which a node must join.
+    pub(crate) fn reissue(&self, old: &Certificate) -> Result<String, Error> {
+        let names: Vec<String> =
+            old.names.iter().cloned().chain(old.addresses.iter().map(ToString::to_string)).collect();
+        let title = old.title.split(", ").find_map(|part| part.strip_prefix("CN=")).unwrap_or("drachma");
+        let params = dated_params(title, names, old.not_before..old.expires)?;
+        let usages = [(old.is_for_servers, ServerAuth), (old.is_for_clients, ClientAuth)];
+        self.sign(params, usages.into_iter().filter_map(|(is_allowed, usage)| is_allowed.then_some(usage)).collect())
+    }
+
+    fn issue(&self, domain: &Domain, params: CertificateParams, usages: Vec<Usage>) -> Result<String, Error> {
+        Ok(format!("Domain: {domain}\n{}{}", self.sign(params, usages)?, self.certificates))
+    }
+
+    fn sign(&self, mut params: CertificateParams, usages: Vec<Usage>) -> Result<String, Error> {
         let key = new_key()?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(format!("Domain: {domain}\n{}{}{}", key.serialize_pem(), certificate.pem(), self.certificates))
+        Ok(key.serialize_pem() + &certificate.pem())
     }
 }
 
@@ -92,12 +114,17 @@ fn new_key() -> Result<KeyPair, Error> {
 }
 
 fn params(title: &str, names: Vec<String>, days: u16) -> Result<CertificateParams, Error> {
-    let in_days =
-        |days: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((now() + days * DAY).max(0) as u64);
+    // Valid since yesterday, for machines whose clocks are behind.
+    let now = now();
+    dated_params(title, names, now - DAY..now + i64::from(days) * DAY)
+}
+
+/// `validity` is in seconds since 1970.
+fn dated_params(title: &str, names: Vec<String>, validity: Range<i64>) -> Result<CertificateParams, Error> {
+    let date = |seconds: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0) as u64);
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, title);
-    // Valid since yesterday, for machines whose clocks are behind.
-    params.not_before = in_days(-1);
-    params.not_after = in_days(days.into());
+    params.not_before = date(validity.start);
+    params.not_after = date(validity.end);
     Ok(params)
 }

@@ -1,5 +1,6 @@
 //! The certificate fields that Drachma uses. Nothing here verifies a signature.
 
+use std::net::IpAddr;
 use std::time::SystemTime;
 
 use rustls::pki_types::CertificateDer;
@@ -25,12 +26,25 @@ pub fn expiry_warning(left: u64) -> String {
     }
 }
 
+/// The seconds until a time in seconds since 1970; 0 if it has passed.
+pub fn seconds_left(until: i64) -> u64 {
+    u64::try_from(until - now()).unwrap_or(0)
+}
+
+/// When the renewal of a certificate or token becomes due: in the last quarter of its lifetime, but at most 60 days
+/// ahead. Automatic issuers renew when a third or half is left, so a warning means that they have failed.
+pub(crate) fn renewal_due_at(start: i64, end: i64) -> i64 {
+    end - EXPIRY_WARNING_SECS.min((end - start) / 4)
+}
+
 #[derive(Clone, Debug)]
 pub struct Certificate {
     /// Its DNS names, in lower case. The common name never counts.
     pub names: Vec<String>,
     /// Its subject, for display.
     pub title: String,
+    /// Its issuer's subject, for display.
+    pub issuer_title: String,
     /// Its serial number, in hexadecimal without leading zeros.
     pub serial: String,
     /// The start of its validity, in seconds since 1970.
@@ -39,6 +53,9 @@ pub struct Certificate {
     pub expires: i64,
     /// Whether it may sign other certificates.
     pub is_authority: bool,
+    pub(crate) is_for_servers: bool,
+    pub(crate) is_for_clients: bool,
+    pub(crate) addresses: Vec<IpAddr>,
     pub(crate) subject: Vec<u8>,
     pub(crate) issuer: Vec<u8>,
     pub(crate) public_key: Vec<u8>,
@@ -68,8 +85,17 @@ impl Certificate {
             GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
             _ => None,
         });
+        let addresses = alternatives.iter().flat_map(|names| &names.value.general_names).filter_map(|name| {
+            let GeneralName::IPAddress(bytes) = *name else { return None };
+            <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+        });
+        let usages = parsed.extended_key_usage().ok().flatten();
         Ok(Certificate {
             names: names.collect(),
+            addresses: addresses.collect(),
+            is_for_servers: usages.as_ref().is_none_or(|usages| usages.value.server_auth),
+            is_for_clients: usages.as_ref().is_none_or(|usages| usages.value.client_auth),
+            issuer_title: parsed.issuer().to_string(),
             title: parsed.subject().to_string(),
             serial: format!("{:x}", parsed.serial),
             not_before: parsed.validity().not_before.timestamp(),
@@ -83,9 +109,15 @@ impl Certificate {
     }
 
     /// When renewal becomes due, in seconds since 1970: in the last quarter of its lifetime, but at most 60 days ahead.
-    /// Automatic issuers renew when a third or half is left, so a warning means that they have failed.
     pub fn renewal_due_at(&self) -> i64 {
-        self.expires - EXPIRY_WARNING_SECS.min((self.expires - self.not_before) / 4)
+        renewal_due_at(self.not_before, self.expires)
+    }
+
+    /// The warning if it is due for renewal. `name` begins the sentence, unless this is the certificate of a CA.
+    pub(crate) fn warning(&self, name: &str) -> Option<String> {
+        let name =
+            if self.is_authority { format!("the certificate of the CA {}", self.title) } else { name.to_owned() };
+        (self.renewal_due_at() <= now()).then(|| format!("{name} {}", expiry_warning(seconds_left(self.expires))))
     }
 
     /// This certificate, its issuer among `others`, and so on up to the root. Of several certificates of one issuer,

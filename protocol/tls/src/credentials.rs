@@ -7,8 +7,10 @@
 //! would not help when it matters: after a failover clients connect to another node, or to a new process.
 
 use std::error::Error;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
 use rustls::client::danger::ServerCertVerifier;
@@ -19,12 +21,13 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, CommonState, RootCertStore, ServerConfig};
 
 use crate::certificate::{Certificate, DAY, now};
 use crate::directory::JOIN_DAYS;
 use crate::error::FileError;
 use crate::files::{self, Protection};
+use crate::https::HttpsCertificate;
 use crate::names::Domain;
 use crate::verifier::ChainLimitVerifier;
 
@@ -44,6 +47,8 @@ pub struct VerifiedIdentity {
     pub names: Vec<String>,
     /// The certificate's serial number.
     pub serial: String,
+    /// The subject of the certificate's issuer.
+    pub issuer: String,
     /// The start of the certificate's validity, in seconds since 1970.
     pub not_before: i64,
     /// When the certificate expires, in seconds since 1970.
@@ -144,6 +149,32 @@ impl Credentials {
             .min()
     }
 
+    /// A warning for each certificate in use that is due.
+    pub fn warnings(&self) -> Vec<String> {
+        self.in_use().filter_map(|certificate| certificate.warning("its certificate")).collect()
+    }
+
+    /// The CAs that it trusts.
+    pub fn authorities(&self) -> &[Certificate] {
+        &self.authorities
+    }
+
+    /// Whether one of these CAs has issued a certificate for HTTPS. Its names and dates do not matter.
+    pub fn trusts_https(&self, https: &HttpsCertificate) -> bool {
+        let own = https.certificate();
+        let others: Vec<_> = https.chain[1..].iter().map(|other| other.der.clone()).collect();
+        let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(now().min(own.expires).max(0) as u64));
+        matches!(
+            self.configs.server_verifier.verify_server_cert(&own.der, &others, &name, &[], time),
+            // The name is checked last.
+            Ok(_)
+                | Err(rustls::Error::InvalidCertificate(
+                    CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }
+                ))
+        )
+    }
+
     /// Checks that a node can change over from `old` to these credentials while its peers still have files like `old`.
     ///
     /// # Errors
@@ -180,13 +211,14 @@ impl Credentials {
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
         let due = own.renewal_due_at();
-        let Certificate { names, serial, not_before, expires, issuer, .. } = own;
+        let Certificate { names, serial, not_before, expires, issuer, issuer_title, .. } = own;
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));
         Some(VerifiedIdentity {
             names,
             serial,
+            issuer: issuer_title,
             not_before,
             expires,
             due,

@@ -10,10 +10,11 @@ use drachma_protocol::model::UserName;
 
 use crate::access::{NewUser, Serial};
 use crate::authority::Authority;
-use crate::certificate::Certificate;
+use crate::certificate::{Certificate, DAY};
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
+use crate::replacement::{Replacement, Step};
 use crate::text::AccessText;
 use crate::token::Token;
 
@@ -23,6 +24,8 @@ pub const NODE_DAYS: u16 = 3653;
 pub const JOIN_DAYS: u16 = 3;
 /// Default validity of a user's certificate in days.
 pub const USER_DAYS: u16 = 365;
+/// Maximum validity of a certificate in days.
+pub const MAX_DAYS: u16 = 7300;
 
 const ACCESS_HEADER: &str = "\
 # The users of this cluster; see docs/operations/security.md. Once it exists, only `drachma access` changes them.
@@ -59,10 +62,35 @@ impl Directory {
     /// # Errors
     /// If the file is missing, or has no certificate.
     pub fn serial(&self, name: impl Display) -> Result<Serial, FileError> {
+        self.certificate(name).map(|certificate| Serial(certificate.serial))
+    }
+
+    /// The number of days for which the certificate of a node or user was issued; `None` without a usable file.
+    pub fn lifetime(&self, name: impl Display) -> Option<u16> {
+        let Certificate { not_before, expires, .. } = self.certificate(name).ok()?;
+        // Certificates are backdated by a day.
+        u16::try_from(((expires - not_before + DAY / 2) / DAY - 1).clamp(1, MAX_DAYS.into())).ok()
+    }
+
+    fn certificate(&self, name: impl Display) -> Result<Certificate, FileError> {
         let file = self.identity(name);
         let text = files::read(&file, Protection::None)?;
-        let certificates = Certificate::all_in(&text).map_err(|message| FileError::new(&file, message))?;
-        Ok(Serial(certificates[0].serial.clone()))
+        Ok(Certificate::all_in(&text).map_err(|message| FileError::new(&file, message))?.swap_remove(0))
+    }
+
+    /// The paths of all files `NAME.pem`, sorted.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn pem_files(&self) -> Result<Vec<PathBuf>, FileError> {
+        let unusable = |reason: String| {
+            FileError::new(&self.path, format!("{reason}; `drachma access cert create` creates certificates"))
+        };
+        let entries = std::fs::read_dir(&self.path).map_err(|error| unusable(error.to_string()))?;
+        let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
+        files.sort();
+        if files.is_empty() { Err(unusable("no .pem files".to_owned())) } else { Ok(files) }
     }
 
     /// The identity file of the first user.
@@ -102,6 +130,11 @@ impl Directory {
 
     pub fn authority_key(&self) -> PathBuf {
         self.path.join("ca.key")
+    }
+
+    /// The file with the state of a [`Replacement`].
+    pub(crate) fn replacement(&self) -> PathBuf {
+        self.path.join("ca.replacement")
     }
 
     /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one. `users` is
@@ -217,11 +250,15 @@ impl Directory {
     fn issue_user(&self, access: &AccessText, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
         let certified = access.certified_name(name)?;
         let file = self.identity(name);
-        let text = self.authority(&file)?.user(&self.domain, certified, days);
-        save(file, text)
+        let authority = match Replacement::load(self)? {
+            // Users change to the new CA one step before it takes the place of `ca.key`.
+            Some(replacement) if replacement.step == Step::Users => replacement.authority(self)?,
+            _ => self.authority(&file)?,
+        };
+        save(file, authority.user(&self.domain, certified, days))
     }
 
-    fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
+    pub(crate) fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
         let key = self.authority_key();
         let certificates = self.identity("ca");
         if !key.exists() {
@@ -249,7 +286,7 @@ impl Directory {
     }
 
     /// Makes concurrent commands take turns, so that none loses another's entry.
-    fn lock(&self) -> Result<File, FileError> {
+    pub(crate) fn lock(&self) -> Result<File, FileError> {
         let locked = File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
         locked.map_err(|error| FileError::new(&self.path, format!("{error}; `drachma access cert create` creates it")))
     }

@@ -40,6 +40,20 @@ pub fn explain(error: &io::Error) -> Option<String> {
     })
 }
 
+/// Whether a handshake failed because one side does not accept the other's certificate.
+pub fn is_about_certificate(error: &io::Error) -> bool {
+    use AlertDescription::{BadCertificate, CertificateExpired, DecryptError, UnknownCA, UnsupportedCertificate};
+    matches!(
+        cause(error),
+        Some(
+            Error::InvalidCertificate(_)
+                | Error::AlertReceived(
+                    BadCertificate | CertificateExpired | DecryptError | UnknownCA | UnsupportedCertificate
+                )
+        )
+    )
+}
+
 fn of_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA => "it is not from a CA that the node trusts".to_owned(),
@@ -54,6 +68,7 @@ fn of_certificate(error: &CertificateError) -> String {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "it is not from a CA in the identity file. Is that the file of another cluster?".to_owned()
         }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired".to_owned(),
         CertificateError::NotValidForName => "it lacks the node's exact name; wildcards do not count".to_owned(),
         CertificateError::NotValidForNameContext { .. } => {
             format!("{error}. Check the node's address, and the line `Domain:` in the identity file")

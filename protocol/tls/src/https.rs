@@ -1,4 +1,4 @@
-//! The certificate with which a node serves HTTPS. It is from the CA that callers already trust, not from the
+//! The certificate with which a node serves HTTPS. It is from a CA that callers trust, which need not be the
 //! cluster's.
 
 use std::sync::Arc;
@@ -7,12 +7,13 @@ use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::certificate::{Certificate, now};
+use crate::authority::CA_NAME;
+use crate::certificate::Certificate;
 use crate::credentials::check_dates;
 
 /// The contents of `[http] certificate`: a key, its certificate, and any intermediates, in PEM format.
 pub struct HttpsCertificate {
-    certificate: Certificate,
+    pub(crate) chain: Vec<Certificate>,
     pub(crate) config: Arc<ServerConfig>,
 }
 
@@ -31,16 +32,21 @@ impl HttpsCertificate {
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(encoded, key))
             .map_err(|error| format!("{error}: {PARTS}"))?;
-        Ok(HttpsCertificate { certificate: chain[0].clone(), config: Arc::new(config) })
+        Ok(HttpsCertificate { chain, config: Arc::new(config) })
     }
 
-    /// When the certificate expires, in seconds since 1970.
-    pub fn expires(&self) -> i64 {
-        self.certificate.expires
+    pub fn certificate(&self) -> &Certificate {
+        &self.chain[0]
     }
 
-    /// The seconds left if the certificate is [due](Certificate::renewal_due_at); 0 if it has expired.
-    pub fn due(&self) -> Option<u64> {
-        (self.certificate.renewal_due_at() <= now()).then(|| u64::try_from(self.expires() - now()).unwrap_or(0))
+    /// Whether it names a CA that Drachma has created as its issuer.
+    pub fn is_from_a_cluster(&self) -> bool {
+        self.certificate().issuer_title.contains(CA_NAME)
+    }
+
+    /// A warning for the certificate, and for each CA above it in the file, if it is due for renewal.
+    pub fn warnings(&self) -> Vec<String> {
+        let path = self.certificate().path(self.chain[1..].iter());
+        path.into_iter().filter_map(|certificate| certificate.warning("its HTTPS certificate")).collect()
     }
 }

@@ -4,7 +4,7 @@
 //! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`VerifiedIdentity`] of
 //! the other side's names. [`Access`], the contents of an access list, turns that into a [`Principal`]: a node, or a
 //! user with rights. Over HTTP, a [`Token`] identifies a user. [`AccessRules`] combine the list with a node's own
-//! exceptions. [`Directory`] creates all these files.
+//! exceptions. [`Directory`] creates all these files, and a [`Replacement`] moves them to a new CA.
 //!
 //! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/operations/security.md` has the
 //! threat model.
@@ -19,6 +19,7 @@ pub mod files;
 mod https;
 mod names;
 mod records;
+mod replacement;
 mod rules;
 mod stream;
 mod text;
@@ -30,13 +31,14 @@ mod tests;
 
 pub use access::{Access, AllowedKeys, MaxAmount, NewUser, Principal, Serial, ledger_entry, named_ledgers};
 pub use authority::Authority;
-pub use certificate::{Certificate, DAY, expiry_warning, now};
+pub use certificate::{Certificate, DAY, expiry_warning, now, seconds_left};
 pub use credentials::{Credentials, VerifiedIdentity};
-pub use directory::{Directory, JOIN_DAYS, NODE_DAYS, USER_DAYS};
-pub use error::{FileError, explain, is_plain};
+pub use directory::{Directory, JOIN_DAYS, MAX_DAYS, NODE_DAYS, USER_DAYS};
+pub use error::{FileError, explain, is_about_certificate, is_plain};
 pub use https::HttpsCertificate;
 pub use names::Domain;
 pub use records::RecordLayer;
+pub use replacement::{NodeReports, Replacement, Step, StepOutcome};
 pub use rules::{AccessRules, CallerCredentials, DENIALS_LIMIT, Denial, LIST};
 pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};
 pub use text::AccessText;

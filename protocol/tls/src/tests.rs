@@ -325,3 +325,16 @@ fn a_token_is_refused_from_its_expiry_on_and_can_still_be_revoked() {
     // A mistake must not make a token last forever.
     assert!(access(&text.replace("expires", "expire")).is_err() && access(&text.replace(":00Z", ":00")).is_err());
 }
+
+#[test]
+fn a_token_is_due_in_the_last_quarter_of_its_life_until_its_successor_has_taken_over() {
+    let [old, new] = [(); 2].map(|()| Token::generate().unwrap().digest());
+    let day = |days: i64| jiff::Timestamp::from_second(crate::now() + days * crate::DAY).unwrap();
+    let due = |created: i64, expires: i64, others: &str, in_use: &[crate::TokenHash]| {
+        let entry = format!("{{ hash = '{old}', expires = '{}', created = '{}' }}", day(expires), day(created));
+        access(&format!("{USER}tokens = [{entry}, {others}]")).unwrap().due_tokens(in_use).len()
+    };
+    assert_eq!([due(0, 1, "", &[]), due(-60, 30, "", &[]), due(-70, 20, "", &[]), due(-91, -1, "", &[])], [0, 0, 1, 0]);
+    let successor = format!("'{new}'");
+    assert_eq!([due(-70, 20, &successor, &[]), due(-70, 20, &successor, &[old])], [0, 1]);
+}

@@ -93,6 +93,11 @@ impl Expiry {
         Timestamp::from_second(crate::now().checked_add_unsigned(lifetime.as_secs())?).ok().map(Expiry)
     }
 
+    /// In seconds since 1970.
+    pub fn seconds(self) -> i64 {
+        self.0.as_second()
+    }
+
     /// Whether this machine's clock has reached it.
     pub fn has_passed(self) -> bool {
         crate::now() >= self.0.as_second()

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::access::{AccessCall, DenyCall, SetAccessCall};
+use drachma_protocol::message::access::{AccessCall, CertificateReport, DenyCall, SetAccessCall};
 use drachma_protocol::message::client::{Call, GroupNodes, RefusalReason, Request, Response};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::catalog::CatalogResult;
@@ -95,13 +95,27 @@ impl AccessSurvey {
     }
 }
 
+/// Asks all nodes in the client's map on which CAs they and their users depend; `None` for one that does not say.
+pub async fn certificate_reports(admin: &Admin) -> BTreeMap<NodeId, Option<CertificateReport>> {
+    let mut reports: BTreeMap<_, _> = admin.nodes().into_iter().map(|node| (node, None)).collect();
+    let call = OperatorCall::Access(AccessCall { with_text: false, with_certificates: true });
+    for (node, answer) in admin.ask_nodes(admin.nodes(), call).await {
+        if let OperatorAnswer::Access(page) = answer {
+            reports.insert(node, page.certificates);
+        }
+    }
+    reports
+}
+
 fn list_of(page: &AccessPage) -> Option<AccessList> {
     page.version.map(|version| AccessList { version, text: page.text.clone() })
 }
 
 async fn fetch_pages(admin: &Admin, nodes: Vec<NodeId>, with_text: bool) -> BTreeMap<NodeId, Option<AccessPage>> {
     let mut pages: BTreeMap<_, _> = nodes.iter().map(|node| (*node, None)).collect();
-    for (node, answer) in admin.ask_nodes(nodes, OperatorCall::Access(AccessCall { with_text })).await {
+    for (node, answer) in
+        admin.ask_nodes(nodes, OperatorCall::Access(AccessCall { with_text, with_certificates: false })).await
+    {
         if let OperatorAnswer::Access(page) = answer {
             pages.insert(node, Some(page));
         }

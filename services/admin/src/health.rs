@@ -24,15 +24,21 @@ pub struct Health {
     /// The placement group, if the cluster has one.
     pub placement: Option<SurveyedGroup>,
     pub reports: ProblemReports,
+    /// The nodes that run, but do not respond because of a certificate, each with the reason.
+    pub refusals: BTreeMap<NodeId, String>,
 }
 
 impl Health {
     /// Asks all nodes. Needs no quorum.
     pub async fn take(admin: &Admin) -> Health {
-        let nodes = admin.client.map().nodes.into_iter().map(|known| (known.node, known.address)).collect();
+        let nodes: BTreeMap<NodeId, String> =
+            admin.client.map().nodes.into_iter().map(|known| (known.node, known.address)).collect();
         let (mut groups, reports) = tokio::join!(replicas::with_placement_group(admin), ProblemReports::fetch(admin));
         let placement = groups.pop_if(|group| group.is_placement);
-        Health { nodes, groups, placement, reports }
+        let silent = nodes.keys().copied().filter(|node| !reports.0.contains_key(node));
+        let refusal = |node| Some((node, admin.client.refusal_of(node)?));
+        let refusals = silent.filter_map(refusal).collect();
+        Health { nodes, groups, placement, reports, refusals }
     }
 
     /// Everything that needs an operator; nothing if all nodes are up and all voters in sync.
@@ -163,7 +169,9 @@ impl ProblemReports {
     /// Whether one of two nodes cannot reach the other.
     fn are_cut_off(&self, one: NodeId, other: NodeId) -> bool {
         let is_between = |from, to| [(one, Some(other)), (other, Some(one))].contains(&(from, to));
-        self.all().any(|(node, problem)| problem.kind == "link_down" && is_between(node, problem.peer))
+        self.all().any(|(node, problem)| {
+            ["link_down", CERTIFICATE_REFUSED].contains(&problem.kind.as_str()) && is_between(node, problem.peer)
+        })
     }
 
     /// Why a group cannot serve, even after an election; `None` if it can.
@@ -260,6 +268,8 @@ impl HealthFinding {
 const UNAVAILABLE: &str = "unavailable";
 /// The kind of the finding for a placement group that does not serve. Nodes report it, too.
 const PLACEMENT_DOWN: &str = "placement_down";
+/// The kind of the finding for a node that does not respond because of a certificate. Its peers report it, too.
+const CERTIFICATE_REFUSED: &str = "certificate_refused";
 /// The problems that a healthy replica has while its group is down.
 const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];
 
@@ -276,13 +286,20 @@ fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option
     })
 }
 
-fn node_findings(Health { nodes, groups, reports, .. }: &Health) -> Vec<HealthFinding> {
+fn node_findings(Health { nodes, groups, reports, refusals, .. }: &Health) -> Vec<HealthFinding> {
     // A group without a majority cannot replace a member.
     let is_needed = |node: NodeId| {
         groups.iter().any(|group| voters(group).any(|voter| voter == node) && reports.outage(group).is_some())
     };
     let silent = nodes.iter().filter(|(node, _)| !reports.0.contains_key(node)).map(|(node, address)| {
         let (kind, advice) = match replicas::absence(groups, *node) {
+            _ if refusals.contains_key(node) => (
+                CERTIFICATE_REFUSED,
+                format!(
+                    "{node} runs: run `drachma access cert show FILE` on its identity file and on yours, and \
+                     replace the wrong one"
+                ),
+            ),
             Absence::Down if is_needed(*node) => (
                 "node_down",
                 format!("start {node}; if a majority of a group's disks is lost, follow docs/operations/recover.md"),
@@ -293,7 +310,7 @@ fn node_findings(Health { nodes, groups, reports, .. }: &Health) -> Vec<HealthFi
             ),
             state => ("node_unreachable", format!("{node} is {state}, but other nodes hear it: check the network")),
         };
-        let detail = format!("no response from {address}");
+        let detail = refusals.get(node).cloned().unwrap_or_else(|| format!("no response from {address}"));
         HealthFinding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice, is_past: false }
     });
     let reported = reports.all().map(|(node, problem)| {

@@ -56,7 +56,7 @@ pub async fn list(admin: &Admin) -> Result<Vec<NodeSummary>, Error> {
         } else if up.contains(&fact.node) {
             NodeAvailability::Up
         } else {
-            NodeAvailability::Absent(replicas::absence(&groups, fact.node))
+            NodeAvailability::Absent(admin.absence(&groups, fact.node))
         },
         groups: map.groups_on(&[fact.node]).map(|fact| fact.group).collect(),
     });

@@ -21,6 +21,8 @@ pub enum Absence {
     Down,
     /// It works for the other nodes.
     Unreachable,
+    /// It runs, but it and this client do not accept each other's certificates.
+    Refused,
 }
 
 impl fmt::Display for Absence {
@@ -28,6 +30,7 @@ impl fmt::Display for Absence {
         f.write_str(match self {
             Absence::Down => "down",
             Absence::Unreachable => "unreachable from here",
+            Absence::Refused => "certificate refused",
         })
     }
 }
@@ -120,8 +123,15 @@ impl SurveyedGroup {
     }
 }
 
+impl Admin {
+    /// The state of a node that has not responded to the last request.
+    pub fn absence(&self, groups: &[SurveyedGroup], node: NodeId) -> Absence {
+        if self.client.refusal_of(node).is_some() { Absence::Refused } else { absence(groups, node) }
+    }
+}
+
 /// Whether a node that does not respond is down, or only unreachable.
-pub fn absence(groups: &[SurveyedGroup], node: NodeId) -> Absence {
+pub(crate) fn absence(groups: &[SurveyedGroup], node: NodeId) -> Absence {
     let responds =
         groups.iter().flat_map(|group| &group.replicas).any(|replica| replica.node == node && replica.status.is_some());
     if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) {

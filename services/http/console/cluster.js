@@ -110,6 +110,7 @@ export function verdicts(report) {
     waitedFor.length > 0 && ['warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`],
     say('warn', report.nodes.filter(it => it.state === 'down'), 'is down', 'are down'),
     say('warn', report.nodes.filter(it => it.state === 'unreachable'), 'is unreachable from here', 'are unreachable from here'),
+    say('warn', report.nodes.filter(it => it.state === 'refused'), 'has a certificate problem', 'have certificate problems'),
     say('warn', serving.filter(it => isDegraded(it) && !it.tolerates), 'survives no further failure', 'survive no further failure'),
   ].filter(Boolean);
   const isFine = found.length === 0 && report.problems.length === 0;

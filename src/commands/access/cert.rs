@@ -7,8 +7,11 @@ use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::UserName;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Certificate, Denial, Directory, FileError, JOIN_DAYS, NODE_DAYS, Serial, USER_DAYS, expiry_warning};
+use drachma_tls::{
+    Certificate, Denial, Directory, FileError, JOIN_DAYS, MAX_DAYS, NODE_DAYS, Serial, USER_DAYS, expiry_warning,
+};
 
+use super::replace_ca::{ReplaceCaArgs, replace_ca};
 use crate::cli::block_on;
 use crate::cli::context::current_settings;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -38,10 +41,12 @@ enum CertCommand {
         /// Nodes and users, such as `n1 n10 payments`
         #[arg(required = true)]
         names: Vec<UserName>,
-        /// Validity of the certificates [default: 3653 for nodes, 365 for users]
-        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7300))]
+        /// Validity of the certificates [default: as before; without a file here, 3653 for nodes and 365 for users]
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_DAYS)))]
         days: Option<u16>,
     },
+    /// Replace the CA in steps, while the cluster serves
+    ReplaceCa(ReplaceCaArgs),
     /// Revoke a certificate of a user or node
     Revoke {
         /// The user or node
@@ -71,9 +76,9 @@ struct UserArgs {
     name: UserName,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Validity of the certificate
-    #[arg(long, default_value_t = USER_DAYS, value_parser = clap::value_parser!(u16).range(1..=7300))]
-    days: u16,
+    /// Validity of the certificate [default: 365; for a renewal, as before]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_DAYS)))]
+    days: Option<u16>,
 }
 
 /// Runs an `access cert` command.
@@ -84,9 +89,10 @@ pub(crate) fn cert(args: CertArgs, globals: &Globals) -> Outcome {
     let (settings, directory) = users::directory(args.dir, globals)?;
     let files = match args.command {
         CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
-        CertCommand::Show { file: None } => return show(&pem_files(directory.path())?, globals.output),
+        CertCommand::Show { file: None } => return show(&directory.pem_files()?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => return block_on(user(&directory, args, globals)),
+        CertCommand::ReplaceCa(args) => return block_on(replace_ca(&directory, args, globals)),
         CertCommand::Revoke { name, serial } => return block_on(revoke(&directory, name, serial, globals)),
         CertCommand::Renew { names, days } => block_on(renew(&directory, &names, days, globals))?,
         CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
@@ -142,14 +148,13 @@ async fn user(directory: &Directory, args: UserArgs, globals: &Globals) -> Outco
     let old = directory.serial(&name).ok();
     let unless = |old| format!("unless you run `drachma access cert revoke {name} --serial {old}`");
     if rights.role.is_empty() {
-        let CreatedFiles { created, advice } =
-            renew(directory, std::slice::from_ref(&name), Some(days), globals).await?;
+        let CreatedFiles { created, advice } = renew(directory, std::slice::from_ref(&name), days, globals).await?;
         let advice = old.map_or(advice, |old| format!("The previous certificate stays valid {}", unless(old)));
         return print(CreatedFiles { created, advice }, globals);
     }
     let user = rights.user(&name, directory, globals).await?.expect("it has a role");
     let users = UserStore::find(directory, globals).await?;
-    let changed = users.change(|users, _| directory.add_user(users, &user, days)).await?;
+    let changed = users.change(|users, _| directory.add_user(users, &user, days.unwrap_or(USER_DAYS))).await?;
     let advice = old.map(|old| format!("Earlier certificates of {name} are valid again {}", unless(old)));
     print(CreatedFiles { created: vec![changed.result.clone()], advice: advice.unwrap_or_default() }, globals)?;
     warn_of_shared_names(&changed.users);
@@ -175,6 +180,7 @@ async fn renew(
 ) -> Result<CreatedFiles, Failure> {
     let mut created = Vec::new();
     for name in names {
+        let days = days.or_else(|| directory.lifetime(name));
         if let Ok(node) = name.as_str().parse() {
             created.push(directory.renew_node(node, days.unwrap_or(NODE_DAYS))?);
             continue;
@@ -186,21 +192,15 @@ async fn renew(
             None => UserStore::find(directory, globals).await?.read().await?,
         };
         created.push(directory.renew_user(&users, name, days.unwrap_or(USER_DAYS))?);
+        if days.is_none() {
+            output::remark(format!(
+                "{name} had no file here, so the new one lasts {USER_DAYS} days; --days changes that"
+            ));
+        }
     }
     let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
                   unless you revoke them with `drachma access cert revoke`";
     Ok(CreatedFiles { created, advice: advice.to_owned() })
-}
-
-fn pem_files(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
-    let unusable = |reason: String| {
-        FileError::new(directory, format!("{reason}; `drachma access cert create` creates certificates"))
-    };
-    let entries = std::fs::read_dir(directory).map_err(|error| unusable(error.to_string()))?;
-    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
-    files.sort();
-    if files.is_empty() { Err(unusable("no .pem files".to_owned())) } else { Ok(files) }
 }
 
 fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {

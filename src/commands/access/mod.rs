@@ -2,6 +2,7 @@
 
 mod cert;
 mod list;
+mod replace_ca;
 mod token;
 mod whoami;
 
@@ -28,7 +29,7 @@ enum AccessCommand {
     Whoami,
     /// Create, list or revoke bearer tokens for the HTTP API
     Token(token::TokenArgs),
-    /// Create, renew, revoke or show node and user certificates
+    /// Create, renew, revoke or show certificates, or replace the CA
     Cert(cert::CertArgs),
     #[command(flatten)]
     List(list::ListCommand),

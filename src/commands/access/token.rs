@@ -66,7 +66,11 @@ pub(crate) fn token(args: TokenArgs, globals: &Globals) -> Outcome {
                 let mut rows = Vec::new();
                 for (user, hash) in users.access().tokens() {
                     let expiry = users.access().expiry(hash);
-                    let state = if expiry.is_some_and(Expiry::has_passed) { "expired" } else { "valid" };
+                    let state = match expiry {
+                        Some(expiry) if expiry.has_passed() => "expired",
+                        _ if users.access().is_due(hash) => "due",
+                        _ => "valid",
+                    };
                     rows.push([row((user, hash)), vec![Cell::text(state), Cell::maybe(expiry)]].concat());
                 }
                 output::print(globals.output, &["user", "id", "state", "expires"], &rows)?;

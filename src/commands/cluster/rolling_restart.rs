@@ -91,7 +91,7 @@ pub(crate) fn rolling_restart(args: &RollingRestartArgs, globals: &Globals) -> O
             }
         };
         if args.dry_run {
-            print_plan(context.format, &steps, &restarter)?;
+            print_plan(&context, &steps, &restarter)?;
             return Ok(Exit::Done);
         }
         run(&admin, &steps, &mut restarter, args.wait, context.format).await
@@ -176,11 +176,11 @@ fn commands(
     Ok(commands)
 }
 
-fn print_plan(format: Format, steps: &[RestartStep], restarter: &Restarter) -> io::Result<()> {
+fn print_plan(context: &Context, steps: &[RestartStep], restarter: &Restarter) -> io::Result<()> {
     let row = |step: &RestartStep| {
         vec![
             Cell::text(step.node),
-            Cell::text(if step.is_up { "up" } else { "down" }),
+            if step.is_up { Cell::text("up") } else { Cell::text(context.admin().absence(&[], step.node)) },
             Cell::list(&step.groups),
             Cell::list(&step.leads),
             Cell::list(&step.downtime),
@@ -189,7 +189,7 @@ fn print_plan(format: Format, steps: &[RestartStep], restarter: &Restarter) -> i
         ]
     };
     let headers = ["node", "state", "groups", "leads", "downtime", "runs", "obstacle"];
-    output::print(format, &headers, &steps.iter().map(row).collect::<Vec<_>>())
+    output::print(context.format, &headers, &steps.iter().map(row).collect::<Vec<_>>())
 }
 
 async fn run(

@@ -1,6 +1,7 @@
 //! `drachma cluster upgrade`: shows program and format versions, and finalizes an upgrade.
 
 use clap::Subcommand;
+use drachma_admin::Admin;
 use drachma_admin::upgrade::{self, FormatSurvey};
 
 use crate::cli::Context;
@@ -33,7 +34,7 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
     match command {
         UpgradeCommand::Status => {
             let survey = FormatSurvey::take(admin).await?;
-            output::print(context.format, &HEADERS, &rows(&survey))?;
+            output::print(context.format, &HEADERS, &rows(admin, &survey))?;
             let target = survey.target();
             if let Err(error) = survey.check_nodes() {
                 output::remark(format!("hint: {error}"));
@@ -59,7 +60,7 @@ pub(crate) async fn upgrade(context: &Context, command: UpgradeCommand) -> Outco
 
 /// A row for each node, with the newest format version that it supports; then one for each group, with the one that it
 /// uses.
-fn rows(survey: &FormatSurvey) -> Vec<Vec<Cell>> {
+fn rows(admin: &Admin, survey: &FormatSurvey) -> Vec<Vec<Cell>> {
     let nodes = survey.nodes.iter().map(|(node, status)| match status {
         Some(status) => {
             vec![
@@ -70,7 +71,7 @@ fn rows(survey: &FormatSurvey) -> Vec<Vec<Cell>> {
                 Cell::None,
             ]
         }
-        None => vec![Cell::text(node), Cell::None, Cell::None, Cell::None, Cell::text("down")],
+        None => vec![Cell::text(node), Cell::None, Cell::None, Cell::None, Cell::text(admin.absence(&[], *node))],
     });
     let groups = survey.groups.iter().map(|(id, group)| {
         let remark = if group.behind.is_empty() {

@@ -113,7 +113,7 @@ async fn list(context: &Context) -> Outcome {
             let state = match replica.status {
                 Some(_) if is_leader => Cell::text("leader"),
                 Some(_) => Cell::text("up"),
-                None => Cell::text(replicas::absence(&groups, replica.node)),
+                None => Cell::text(context.admin().absence(&groups, replica.node)),
             };
             vec![
                 Cell::text(group.id),

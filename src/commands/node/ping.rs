@@ -41,7 +41,7 @@ pub(crate) async fn ping(context: &Context) -> Outcome {
             ]),
             _ => {
                 exit = Exit::Unavailable;
-                row.extend([Cell::text(replicas::absence(&groups, node.id)), Cell::None, Cell::None, Cell::None]);
+                row.extend([Cell::text(context.admin().absence(&groups, node.id)), Cell::None, Cell::None, Cell::None]);
             }
         }
         rows.push(row);

@@ -13,7 +13,9 @@ use drachma_tls::{Authority, Credentials, Domain, files};
 use super::{N1, Payer, assert_refused};
 use crate::support::company_ca::{CompanyCa, unvalidated_client_config};
 use crate::support::tls::TLS;
-use crate::support::{RawConnection, Received, TIMEOUT, TestCluster, configuration, hello_frame, transfer, wait_until};
+use crate::support::{
+    RawConnection, Received, TIMEOUT, TestCluster, configuration, hello_frame, text, transfer, wait_until,
+};
 
 fn serial(cluster: &TestCluster, name: &str) -> String {
     Credentials::load(&cluster.identity(name)).unwrap().certificate().serial.clone()
@@ -61,8 +63,8 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
 #[test]
 fn a_revoked_node_neither_sends_nor_receives() {
     // Each of five threads has its own links, and all of them must close.
-    let text = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
-    let cluster = TestCluster::start("revoked-node", &text);
+    let settings = configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + "[limits]\nthread_per_group = true\n";
+    let cluster = TestCluster::start("revoked-node", &settings);
     let mut connection = cluster.raw_connection_as("n3", N1);
     connection.send_bytes(&hello_frame(&cluster.hello_of(NodeId(3))));
     assert!(matches!(connection.receive(), Received::Welcome));
@@ -72,11 +74,15 @@ fn a_revoked_node_neither_sends_nor_receives() {
     assert!(matches!(revoked.status.code(), Some(0 | 3)), "{revoked:?}");
     assert_eq!(connection.expect_goodbye(), ConnectionRefusal::Stranger);
     wait_until("n1 closes its links to n3", || cluster.counter(N1, "links_lost") >= 5);
+    wait_until("health names the cause, and calls no node down", || {
+        let health = text(&cluster.cli(&["cluster", "health"]).stdout);
+        health.contains("is revoked") && !health.contains("does not respond") && !health.contains("link_down")
+    });
     cluster.assert_serves(1);
 }
 
 #[test]
-fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
+fn a_ca_that_is_replaced_by_hand_loses_its_connections_and_no_request_fails() {
     let mut cluster = TestCluster::secure("rotation", &[]);
     let payer = Payer::start(cluster.local.client_options(Some(TIMEOUT)));
     let old = read_to_string(cluster.identity("ca")).unwrap();

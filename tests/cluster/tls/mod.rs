@@ -1,6 +1,7 @@
 //! TLS with real processes: handshakes, records, files, changes while a cluster runs, and crowds.
 
 mod access;
+mod authority;
 mod backups;
 mod changes;
 mod commands;

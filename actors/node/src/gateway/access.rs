@@ -92,7 +92,9 @@ impl AccessControl {
         }
         let answer = match &mut request.call {
             Call::Operator(OperatorCall::Access(call)) => {
-                OperatorAnswer::Access(self.access_page(call.with_text, grant))
+                let security = self.security.as_ref().filter(|_| call.with_certificates && grant.reads_access_list());
+                let certificates = security.map(|security| security.report());
+                OperatorAnswer::Access(AccessPage { certificates, ..self.access_page(call.with_text, grant) })
             }
             Call::Operator(OperatorCall::SetAccess(call)) => {
                 match self.prepare_list_change(origin, request.group, call) {

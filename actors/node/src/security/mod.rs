@@ -2,20 +2,30 @@
 //! date.
 
 mod audit;
+mod callers;
 pub(crate) mod reload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::access::{CertificateReport, CertificateUse};
 use drachma_protocol::model::Grant;
 use drachma_tls::{
-    AccessRules, Credentials, Denial, FileError, HttpsCertificate, Principal, TokenHash, TokenRefusal, VerifiedIdentity,
+    AccessRules, Credentials, DAY, Denial, FileError, HttpsCertificate, Principal, TokenHash, TokenRefusal,
+    VerifiedIdentity, expiry_warning, seconds_left,
 };
 
 use tokio::sync::watch;
 
 pub(crate) use audit::AuditLog;
+pub(crate) use callers::OpenUse;
+use callers::{Callers, SeenCertificate};
+
+/// A certificate or token counts as in use for this many seconds, so that one of a daily job always does.
+const IN_USE_SECS: i64 = DAY + 3_600;
+/// Maximum number of users' certificates in a report. They fit in the bytes that are reserved for an access list.
+const REPORTED_USES: usize = 2_000;
 
 /// The contents of the node's files, and its access list, at one time.
 #[derive(Clone)]
@@ -32,6 +42,9 @@ pub(crate) struct Security {
     pub(crate) audit: AuditLog,
     trust: watch::Sender<TrustState>,
     unusable_files: AtomicU64,
+    callers: Arc<Callers>,
+    // Whether a certificate for HTTPS has been from a CA that the node trusts, so that callers may trust only that.
+    had_trusted_https: AtomicBool,
     // Whether the node has stopped waiting for the newest access list.
     has_started: AtomicBool,
 }
@@ -52,6 +65,9 @@ impl Security {
             return Err(TokenRefusal::NotReady);
         }
         let trust = self.trust.borrow();
+        if trust.rules.list.as_ref().is_some_and(|list| list.access().is_due(token)) {
+            self.callers.on_due_token(token);
+        }
         let refusal = || trust.rules.expired_at(token).map_or(TokenRefusal::Unknown, TokenRefusal::Expired);
         trust.rules.bearer(token).ok_or_else(refusal)
     }
@@ -116,8 +132,9 @@ impl Security {
 
     /// Seconds until a certificate that the node uses expires; 0 if one has.
     pub(crate) fn expires_in(&self) -> u64 {
-        let first = self.credentials().expires().min(self.https().map_or(i64::MAX, |https| https.expires()));
-        u64::try_from(first - drachma_tls::now()).unwrap_or(0)
+        let first =
+            self.credentials().expires().min(self.https().map_or(i64::MAX, |https| https.certificate().expires));
+        seconds_left(first)
     }
 
     /// Whether the node's own certificate is revoked.
@@ -125,9 +142,73 @@ impl Security {
         self.rules().revokes(&self.credentials().certificate().serial)
     }
 
-    /// The seconds left of the most urgent certificate that is due for renewal, if any.
-    pub(crate) fn due(&self) -> Option<u64> {
-        self.credentials().due().into_iter().chain(self.https().and_then(|https| https.due())).min()
+    /// Records that a connection has this certificate, if it is a user's, until the result is dropped.
+    pub(crate) fn record_use(&self, certificate: &VerifiedIdentity) -> Option<OpenUse> {
+        let Ok(Principal::User(grant)) = self.identify(certificate) else { return None };
+        Some(self.callers.enter(grant.user()?.clone(), certificate))
+    }
+
+    /// Whether a user can still work with a certificate. Expiry cuts no open connection.
+    fn is_usable(&self, seen: &SeenCertificate) -> bool {
+        (seen.open > 0 || seen.identity.expires >= drachma_tls::now()) && self.identify(&seen.identity).is_ok()
+    }
+
+    /// A warning for everything that is due for renewal: the node's certificates and their CAs, the certificates that
+    /// users have presented recently, and tokens.
+    pub(crate) fn due(&self) -> Vec<String> {
+        let now = drachma_tls::now();
+        let mut due = self.credentials().warnings();
+        due.extend(self.https().iter().flat_map(|https| https.warnings()));
+
+        let is_recent = |seen: &SeenCertificate| (seen.connected / 1_000_000).cast_signed() >= now - IN_USE_SECS;
+        let seen = self.callers.certificates(|seen| seen.identity.due <= now && (seen.open > 0 || is_recent(seen)));
+        for (user, SeenCertificate { identity, .. }) in seen.iter().filter(|(_, seen)| self.is_usable(seen)) {
+            due.push(format!("the certificate of the user {user} {}", expiry_warning(seconds_left(identity.expires))));
+        }
+
+        let Some(list) = self.rules().list else { return due };
+        for (user, token) in list.access().due_tokens(&self.callers.due_tokens_since(now - IN_USE_SECS)) {
+            let left = list.access().expiry(token).map_or(0, |expiry| seconds_left(expiry.seconds()));
+            due.push(format!("token {} of the user {user} {}", token.id(), expiry_warning(left)));
+        }
+        due
+    }
+
+    /// The issuer of the certificate for HTTPS, if callers who trust the cluster's CA refuse it. A certificate that has
+    /// been from a public or a company's CA since the node's start is meant for callers who trust that one.
+    pub(crate) fn untrusted_https(&self) -> Option<String> {
+        let https = self.https()?;
+        if self.credentials().trusts_https(&https) {
+            self.had_trusted_https.store(true, Ordering::Relaxed);
+            return None;
+        }
+        let should_be_trusted = https.is_from_a_cluster() || self.had_trusted_https.load(Ordering::Relaxed);
+        should_be_trusted.then(|| https.certificate().issuer_title.clone())
+    }
+
+    /// The CAs on which the node and its users depend.
+    pub(crate) fn report(&self) -> CertificateReport {
+        let credentials = self.credentials();
+        let trusted: Vec<String> = credentials.authorities().iter().map(|authority| authority.title.clone()).collect();
+        let mut seen = self.callers.certificates(|_| true);
+        seen.retain(|(_, seen)| self.is_usable(seen));
+        // A new CA is last in the file, so the limit never hides that the old one is in use.
+        seen.sort_by_key(|(_, seen)| {
+            trusted.iter().position(|title| *title == seen.identity.issuer).unwrap_or(usize::MAX)
+        });
+        let users = seen.into_iter().take(REPORTED_USES).map(|(user, seen)| CertificateUse {
+            user: user.to_string(),
+            serial: seen.identity.serial,
+            issuer: seen.identity.issuer,
+            connected: seen.connected,
+            is_open: seen.open > 0,
+        });
+        CertificateReport {
+            users: users.collect(),
+            trusted,
+            issuer: credentials.certificate().issuer_title.clone(),
+            https_issuer: self.https().map(|https| https.certificate().issuer_title.clone()).unwrap_or_default(),
+        }
     }
 
     /// Whether a certificate or `access.toml` cannot be reloaded at the moment.

@@ -122,6 +122,8 @@ impl TlsReloader {
             audit: AuditLog::default(),
             trust,
             unusable_files: 0.into(),
+            callers: Arc::default(),
+            had_trusted_https: false.into(),
             has_started: false.into(),
         });
         Ok(TlsReloader { security, identity, https, access })

@@ -42,7 +42,11 @@ pub(crate) fn authenticate(
         Ok((admitted, welcome))
     });
     match &result {
-        Ok(_) => security.audit.accepted(slot.address, slot.certificate.as_ref()),
+        Ok(_) => {
+            security.audit.accepted(slot.address, slot.certificate.as_ref());
+            slot.certificate_use
+                .set(slot.certificate.as_ref().and_then(|certificate| security.record_use(certificate)));
+        }
         Err(reason) => security.audit.refused(slot.address, slot.certificate.as_ref(), &reason.text),
     }
     result

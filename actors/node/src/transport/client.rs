@@ -76,7 +76,7 @@ fn reserved_bytes(call: &Call) -> usize {
     let rows = |limit: u32| (limit as usize).min(BATCH_LIMIT);
     match call {
         Call::Operator(OperatorCall::Keys(_)) => REPLIES_LIMIT,
-        Call::Operator(OperatorCall::Access(call)) if call.with_text => ACCESS_LIMIT,
+        Call::Operator(OperatorCall::Access(call)) if call.with_text || call.with_certificates => ACCESS_LIMIT,
         Call::Operator(OperatorCall::Bootstrap(_)) => ACCESS_LIMIT,
         Call::Cut(CutCall { question: CutRequest::Now(_) | CutRequest::Check(_), .. }) => REPLIES_LIMIT,
         Call::Cut(CutCall { question: CutRequest::Reach(_), .. }) | Call::Changes(ChangesCall::Origin(_)) => {
@@ -506,7 +506,7 @@ mod tests {
     #[test]
     fn a_request_for_the_access_list_holds_capacity_for_it() {
         use drachma_protocol::message::{access::AccessCall, operator::NoArguments};
-        let access = |with_text| OperatorCall::Access(AccessCall { with_text });
+        let access = |with_text| OperatorCall::Access(AccessCall { with_text, with_certificates: false });
         let calls = [access(false), access(true), OperatorCall::Bootstrap(NoArguments {})];
         assert_eq!(calls.map(|call| reserved_bytes(&Call::Operator(call))), [0, ACCESS_LIMIT, ACCESS_LIMIT]);
     }

@@ -128,6 +128,8 @@ impl ReconnectSignal {
 struct LinkState {
     peer: NodeId,
     is_up: bool,
+    // Why it is down, if one side refuses the other's certificate.
+    refusal: Option<String>,
 }
 
 /// The states of the links of all threads, for the node's problems and metrics.
@@ -135,8 +137,8 @@ struct LinkState {
 pub(crate) struct Reachability(Arc<Mutex<Vec<Weak<LinkState>>>>);
 
 impl Reachability {
-    fn publish(&self, peer: NodeId, is_up: bool) -> Arc<LinkState> {
-        let state = Arc::new(LinkState { peer, is_up });
+    fn publish(&self, peer: NodeId, is_up: bool, refusal: Option<String>) -> Arc<LinkState> {
+        let state = Arc::new(LinkState { peer, is_up, refusal });
         let mut states = locked(&self.0);
         states.retain(|other| other.strong_count() > 0);
         states.push(Arc::downgrade(&state));
@@ -150,6 +152,12 @@ impl Reachability {
             *peers.entry(state.peer).or_insert(true) &= state.is_up;
         }
         peers.into_iter().collect()
+    }
+
+    /// The peers that run, but to which a link is down because of a certificate, each with the reason.
+    pub(crate) fn refusals(&self) -> BTreeMap<NodeId, String> {
+        let states = locked(&self.0);
+        states.iter().filter_map(Weak::upgrade).filter_map(|state| Some((state.peer, state.refusal.clone()?))).collect()
     }
 }
 
@@ -510,6 +518,18 @@ enum LinkError {
 }
 
 impl LinkError {
+    fn is_about_certificate(&self) -> bool {
+        match self {
+            LinkError::Io(error) | LinkError::Read(ReadError::Io(error)) => drachma_tls::is_about_certificate(error),
+            // A peer also calls a node a stranger if it has not heard of its joining yet. Only the text differs.
+            LinkError::Read(ReadError::Goodbye(reason)) => {
+                reason.refusal == ConnectionRefusal::Stranger && reason.text.contains("certificate")
+            }
+            LinkError::Certificate(_) => true,
+            _ => false,
+        }
+    }
+
     /// The explanation, if one side does not accept the other's identity.
     fn refusal(&self) -> Option<String> {
         match self {
@@ -719,8 +739,9 @@ impl Link {
         }
         self.refusal = refusal;
         self.links.flush_pending(self.node);
-        if self.published.as_ref().is_none_or(|state| state.is_up != up) {
-            self.published = Some(self.links.reachability.publish(self.node, up));
+        let refusal = self.refusal.clone().filter(|_| error.is_some_and(LinkError::is_about_certificate));
+        if self.published.as_ref().is_none_or(|state| state.is_up != up || state.refusal != refusal) {
+            self.published = Some(self.links.reachability.publish(self.node, up, refusal));
         }
         let before = self.up.replace(Some(up));
         // An on-demand link counts as up from the start, so its first connection is not reported.
@@ -731,6 +752,7 @@ impl Link {
         let peer = self.node;
         // A link that stays down becomes a problem of the node, and only this line has the reason.
         match error {
+            Some(_) if self.refusal.is_some() => {}
             Some(why) => tracing::info!(%node, %peer, address = self.address, %why, "link down"),
             None => tracing::debug!(%node, %peer, "link up"),
         }
@@ -776,13 +798,13 @@ mod tests {
     #[test]
     fn a_peer_is_reachable_while_all_open_links_to_it_are_up() {
         let reachability = Reachability::default();
-        let broken = [2, 3].map(|peer| reachability.publish(NodeId(peer), false));
-        let _intact = reachability.publish(NodeId(2), true);
+        let broken = [2, 3].map(|peer| reachability.publish(NodeId(peer), false, None));
+        let _intact = reachability.publish(NodeId(2), true, None);
         assert_eq!(reachability.peers(), [(NodeId(2), false), (NodeId(3), false)]);
         drop(broken);
         assert_eq!(reachability.peers(), [(NodeId(2), true)]);
 
-        let _opened = reachability.publish(NodeId(4), true);
+        let _opened = reachability.publish(NodeId(4), true, None);
         assert_eq!(reachability.0.lock().unwrap().len(), 2, "closed links take no memory");
     }
 

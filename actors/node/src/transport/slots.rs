@@ -29,6 +29,7 @@ use super::owner::{ConnectionOwner, OwnerUsage, network};
 use super::writer::Outbox;
 use crate::map_view::{self, MapView};
 use crate::process::counters::Counters;
+use crate::security::OpenUse;
 
 /// Time after which a request without a response is abandoned, so that it does not occupy its memory, and its
 /// connection the slot, forever. Longer than any client waits.
@@ -43,6 +44,8 @@ pub(crate) struct ConnectionSlot {
     pub(crate) address: IpAddr,
     /// The caller's certificate; `None` without TLS.
     pub(crate) certificate: Option<VerifiedIdentity>,
+    /// Marks a user's certificate as in use, from its Hello on.
+    pub(super) certificate_use: Cell<Option<OpenUse>>,
     /// The token in its Hello, if a node's HTTP API calls for a user.
     pub(crate) token: Cell<Option<TokenHash>>,
     /// The caller's current rights, from its Hello on. Their user never changes after that.
@@ -68,6 +71,7 @@ impl ConnectionSlot {
             outbox: Rc::new(outbox),
             address,
             certificate: None,
+            certificate_use: Cell::new(None),
             token: Cell::new(None),
             grant: RefCell::new(Grant::UNRESTRICTED),
             is_tunnel: Cell::new(false),

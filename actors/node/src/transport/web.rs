@@ -174,6 +174,7 @@ impl HttpListener {
                 if is_known {
                     caller.advance_to(ConnectionStage::Identified(None));
                 }
+                let _in_use = security.record_use(&certificate);
                 self.serve_requests(stream, caller, HasCertificate(is_known)).await
             }
             _ => self.serve_requests(stream, caller, HasCertificate(false)).await,

@@ -90,6 +90,7 @@ fn cluster(states: &[MemberState]) -> Health {
         nodes: nodes().map(|node| (node, format!("{node}:7101"))).collect(),
         groups: vec![SurveyedGroup { id: G1, is_placement: false, members: None, replicas }],
         placement: None,
+        refusals: Default::default(),
         reports: ProblemReports(nodes().map(|node| (node, Vec::new())).collect()),
     }
 }

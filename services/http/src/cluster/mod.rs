@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use drachma_admin::event::{self, EventState, EventSummary, EventWatcher, Goal};
 use drachma_admin::health::{Health, HealthFinding};
 use drachma_admin::placement::{PlacementOverview, PlacementStatus};
-use drachma_admin::replicas::{self, Absence, SurveyedGroup, SurveyedReplica};
+use drachma_admin::replicas::{Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::shard::{self, describe};
 use drachma_admin::{Admin, node};
 use drachma_client::Client;
@@ -53,7 +53,8 @@ pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32
         node::activity(admin, now, activity_seconds.div_ceil(PERIOD_SECONDS as u32)),
     );
     let groups: Vec<SurveyedGroup> = health.groups.iter().chain(&health.placement).cloned().collect();
-    let nodes = health.nodes.iter().map(|(id, address)| node_of(*id, address, map.as_ref().ok(), &statuses, &groups));
+    let nodes =
+        health.nodes.iter().map(|(id, address)| node_of(admin, *id, address, map.as_ref().ok(), &statuses, &groups));
     let shard = |shard: shard::SurveyedShard<'_>| ClusterShard {
         id: shard.id.to_string(),
         group: shard.ownership.owner.to_string(),
@@ -110,6 +111,7 @@ impl Placement {
 }
 
 fn node_of(
+    admin: &Admin,
     id: NodeId,
     address: &str,
     map: Option<&ClusterMap>,
@@ -121,10 +123,11 @@ fn node_of(
         id: id.to_string(),
         address: address.to_owned(),
         zone: map.and_then(|map| map.node(id)?.zone.clone()),
-        state: match replicas::absence(groups, id) {
+        state: match admin.absence(groups, id) {
             _ if statuses.contains_key(&id) => "up",
             Absence::Down => "down",
             Absence::Unreachable => "unreachable",
+            Absence::Refused => "refused",
         },
         uptime_seconds: statuses.get(&id).map(|status| status.uptime / 1_000_000),
         erased_before: erasure.filter(|erasure| erasure.before > Date(0)).map(|erasure| date::show(erasure.before.0)),

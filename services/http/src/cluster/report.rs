@@ -43,7 +43,7 @@ pub(crate) struct ClusterNode {
     /// Its failure domain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// `up`, `down`, or `unreachable` if it does not respond although other nodes hear it.
+    /// `up`, `down`, `unreachable` if only other nodes hear it, or `refused` if a certificate is not accepted.
     pub state: &'static str,
     /// The time since its process started.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -26,6 +26,8 @@ use crate::storage::DiskSpace;
 const STALLED_AFTER: Span = Span::from_millis(2_000);
 /// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
 const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
+/// Maximum number of certificates and tokens that a problem names.
+const NAMED_CREDENTIALS: usize = 5;
 
 /// The state of a node, apart from its groups.
 #[derive(Debug, Default)]
@@ -42,8 +44,12 @@ pub(crate) struct NodeHealth {
     pub(crate) links: Vec<(NodeId, bool)>,
     /// Seconds until the node's certificate expires; `None` without TLS.
     pub(crate) certificate_expires: Option<u64>,
-    /// Seconds left of a certificate in use that is due for renewal.
-    pub(crate) certificate_due: Option<u64>,
+    /// A warning for each certificate or token that is due for renewal, the node's own first.
+    pub(crate) certificate_due: Vec<String>,
+    /// The issuer of the certificate for HTTPS, if it should be a CA that the node trusts, and is not.
+    pub(crate) untrusted_https: Option<String>,
+    /// The peers that run, but to which a link is down because of a certificate, each with the reason.
+    pub(crate) refusals: BTreeMap<NodeId, String>,
     /// Whether the node's own certificate is revoked.
     pub(crate) is_revoked: bool,
     /// Whether log lines were dropped recently.
@@ -122,11 +128,16 @@ pub(super) fn all(
                 found.add(&kinds::NEAR_LIMIT, text);
             }
         }
-        check_placer(view, &mut found);
+        check_placer(view, health, &mut found);
         if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
             check_zones(map, fact, &mut found);
         }
     }
+    // A peer whose certificate is refused is not down, and starting it would not help.
+    found.all.retain(|problem| {
+        let is_down = [&kinds::LINK_DOWN, &kinds::MEMBER_DOWN].iter().any(|kind| kind.name == problem.kind.name);
+        !(is_down && problem.peer.is_some_and(|peer| health.refusals.contains_key(&peer)))
+    });
     found.all
 }
 
@@ -154,12 +165,7 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
         found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
     }
 
-    found.add_if(health.is_revoked, &kinds::CERTIFICATE_REVOKED, "its certificate is revoked, so its peers refuse it");
-    let has_expired = health.certificate_expires == Some(0);
-    found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
-    if let Some(left) = health.certificate_due.filter(|_| !has_expired) {
-        found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry_warning(left)));
-    }
+    check_certificates(health, found);
     found.add_if(health.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
     found.add_if(health.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
     if let Some(lag) = health.access_lag {
@@ -197,6 +203,26 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
     if let Some((group, peer)) = health.unverified.first() {
         let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
         found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);
+    }
+}
+
+fn check_certificates(health: &NodeHealth, found: &mut Findings) {
+    found.add_if(health.is_revoked, &kinds::CERTIFICATE_REVOKED, "its certificate is revoked, so its peers refuse it");
+    let mut due = list(&health.certificate_due[..health.certificate_due.len().min(NAMED_CREDENTIALS)]);
+    if health.certificate_due.len() > NAMED_CREDENTIALS {
+        due += &format!(", and {} more are due", health.certificate_due.len() - NAMED_CREDENTIALS);
+    }
+    if health.certificate_expires == Some(0) {
+        found.add(&kinds::CERTIFICATE_EXPIRED, format!("new connections fail: {due}"));
+    } else {
+        found.add_if(!due.is_empty(), &kinds::CERTIFICATE_DUE, &due);
+    }
+    if let Some(issuer) = &health.untrusted_https {
+        let text = format!("applications that trust ca.pem refuse its HTTPS certificate, which is from {issuer}");
+        found.add(&kinds::HTTPS_UNTRUSTED, text);
+    }
+    for (peer, why) in &health.refusals {
+        found.add_for(*peer, &kinds::CERTIFICATE_REFUSED, format!("{peer} runs, but the link to it is refused: {why}"));
     }
 }
 
@@ -315,8 +341,9 @@ fn check_memory(memory: &MemoryStatus, found: &mut Findings) {
     }
 }
 
-fn check_placer(view: &GroupView, found: &mut Findings) {
-    let dead = view.placement.iter().flat_map(|page| &page.status.dead).filter_map(DeadNode::dead_node_message);
+fn check_placer(view: &GroupView, health: &NodeHealth, found: &mut Findings) {
+    let dead = view.placement.iter().flat_map(|page| &page.status.dead);
+    let dead = dead.filter(|dead| !health.refusals.contains_key(&dead.node)).filter_map(DeadNode::dead_node_message);
     let dead = dead.collect::<Vec<_>>().join("; ");
     found.add_if(!dead.is_empty(), &kinds::NODE_DEAD, &dead);
     if let Some(event) = view.events.iter().flat_map(|page| &page.events).find(|event| event.is_stuck()) {

@@ -79,11 +79,13 @@ kinds! {
     DISK_FAILING: "disk_failing", Warning, logged_after(0), "keep NODE running; provide a spare with `drachma node mark NEW --spare`, or run `drachma group member replace NODE NEW`";
     DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space to NODE before its groups refuse writes";
     DISK_FULL: "disk_full", Warning, logged_after(0), "add disk space to NODE, or move shards to groups on other nodes; delete nothing in its data directory";
-    CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma access cert renew NODE` or your CA; it needs no restart";
+    CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "renew what is due, with `drachma access cert renew`, `access cert replace-ca`, `access token create` or your CA, and install it; nothing needs a restart";
     NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";
     CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0),
-        "replace the identity file of NODE; it needs no restart";
+        "replace the expired file of NODE; it needs no restart";
     CERTIFICATE_REVOKED: "certificate_revoked", Replica, logged_after(0), "if you still trust NODE, replace its identity file, from `drachma access cert renew NODE` or your CA; otherwise run `drachma group member replace NODE NEW`";
+    CERTIFICATE_REFUSED: "certificate_refused", Warning, shown_after(3), "run `drachma access cert show FILE` on the identity files of NODE and PEER, and replace the wrong one";
+    HTTPS_UNTRUSTED: "certificate_refused", Warning, logged_after(0), "give NODE an HTTPS certificate from the cluster's present CA; if you have moved HTTPS to an outside CA on purpose, restart NODE";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names, before you restart NODE";
     ACCESS_STALE: "access_stale", Warning, shown_after(2), "let NODE reach the placement group; if that is lost, run `drachma cluster placement reset`; if it has no list, run `drachma access apply`";
     ACCESS_RESCUE: "access_rescue", Warning, logged_after(0), "once an admin of the access list can connect, remove `rescue = true` from the access.toml of NODE";

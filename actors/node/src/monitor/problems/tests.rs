@@ -57,7 +57,8 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
     assert_eq!(found(|health, _, _| health.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
     assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_expired");
-    assert_eq!(found(|health, _, _| health.certificate_due = Some(5)), "certificate_due");
+    assert_eq!(found(|health, _, _| health.certificate_due = vec!["it expires".to_owned()]), "certificate_due");
+    assert_eq!(found(|health, _, _| health.untrusted_https = Some("CN=Other".to_owned())), "certificate_refused");
     assert_eq!(found(|health, _, _| health.is_revoked = true), "certificate_revoked");
     assert_eq!(found(|health, _, _| health.has_lost_lines = true), "log_lines_lost");
     assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
@@ -220,6 +221,20 @@ fn clocks_that_disagree_stop_only_a_group_without_a_date() {
     let refusal = "refuses writes, because its clocks have never agreed: n1 -3.0 s, n2 +0.0 s";
     assert_eq!(found(0), (Impact::Group, refusal.to_owned()));
     assert_eq!(found(1), (Impact::Warning, "clocks disagree: n1 -3.0 s".to_owned()));
+}
+
+#[test]
+fn a_peer_whose_certificate_is_refused_is_not_called_down() {
+    let problems = after(60, |health, leader, _| {
+        let node = NodeId(2);
+        health.links = vec![(node, false)];
+        health.refusals = [(node, "it has expired".to_owned())].into();
+        leader.phase = LeaderPhase::Serving;
+        leader.followers =
+            vec![FollowerStatus { node, is_heard: false, votes: true, lag: 0, has_hole: false, copy: None }];
+    });
+    let texts: Vec<String> = problems.lasting().into_iter().map(|problem| problem.text).collect();
+    assert_eq!(texts, ["n2 runs, but the link to it is refused: it has expired"]);
 }
 
 #[test]
