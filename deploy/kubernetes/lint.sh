@@ -51,9 +51,13 @@ expect 0 's3://b/new|shop\.example' "$restoring"
 expect 1 0123456789abcdef "$restoring"
 expect 1 'CLUSTER_ID, value: "0123456789abcdef' "$restoring"
 expect 1 '^ +from:' networkPolicy.clients=null,networkPolicy.monitors=null
+# The Job may change the CA only while it is told to replace it.
+expect 1 'verbs: \[get, patch\]' "$all"
+expect 2 'verbs: \[get, patch\]' tls.replaceCa=trust
 
 for wrong in group=2 groups=0 replicas=2 'zones={a,b}' 'zones={a,a,b}' 'removedGroups={g1}' clusterId=ledger \
   storage.size=100 config.tls.mode=off backup.url=/backups webhooks.shop.url=https://shop.example \
-  'config.placement.ranges[0].first=1' backup.env.LIMIT=10000000 "$all,webhooks.shop.args={--from,now}"; do
+  'config.placement.ranges[0].first=1' backup.env.LIMIT=10000000 tls.replaceCa=yes \
+  "$all,webhooks.shop.args={--from,now}"; do
   if works render "$wrong"; then fail "the chart accepts $wrong"; fi
 done

@@ -66,6 +66,8 @@ tls:
   create: true
   # Raise it to make the Job renew all certificates but the CA's.
   generation: 1
+  # The step of replacing the CA that the Job takes: trust, users, nodes or retire. Follow the guide.
+  replaceCa: ""
   # Your own Secret for HTTPS, with a key and its certificate in tls-combined.pem.
   httpsSecret: ""
   # Text to append to the nodes' access.toml, such as a rescue user.

@@ -115,6 +115,8 @@ authorization: { mode: AlwaysAllow }
 featureGates: { KubeletInUserNamespace: true }
 cgroupsPerQOS: false
 enforceNodeAllocatable: []
+# By default, a changed Secret takes over a minute to reach its pods.
+syncFrequency: 10s
 failSwapOn: false
 oomScoreAdj: 0
 evictionHard: { memory.available: 1Mi }

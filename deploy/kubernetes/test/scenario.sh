@@ -92,6 +92,29 @@ certificates() {
   done'
 }
 
+secret() { k get secret "drachma-$1" -o "jsonpath={.data.$2\.pem}" | base64 --decode; }
+
+# issued OPTION...: runs `openssl x509` with these options on each certificate that the chart has issued.
+issued() {
+  local file
+  for file in nodes/n{1..6} users/{owner,backup,webhook,prometheus} https/tls-combined; do
+    secret "${file%/*}" "${file#*/}" | openssl x509 -noout "$@"
+  done
+}
+
+# The guide calls this where its reader gives ca.pem to the applications.
+update_applications() {
+  kubectl -n shop patch secret shop --patch "{\"data\": {\"ca.pem\": \"$(base64 --wrap 0 ca.pem)\"}}"
+  until [ "$(kubectl -n shop exec shop -- bash -c 'echo "$(</etc/shop/ca.pem)"')" = "$(<ca.pem)" ]; do sleep 2; done
+}
+
+# Reads the metrics of n1 with the files that Prometheus gets.
+scrape() {
+  secret users prometheus | k exec -i deployment/drachma-admin -- bash -c 'cat >prometheus.pem &&
+    curl --silent --show-error --fail --cacert /etc/drachma/tls/ca.pem --cert prometheus.pem \
+      --connect-to ::drachma-n1-0.drachma-nodes: https://node.drachma:9100/metrics'
+}
+
 # is_backed_up SINCE: whether the backup says that it has everything before this value of SECONDS.
 is_backed_up() {
   local elapsed=$((SECONDS - $1 - 1))
@@ -210,13 +233,29 @@ set_ca "$(<encoded-ca)"
 [ "$(containers)" = "$before" ] || fail "a refused change has stopped a node"
 check_books 0
 
+begin "Replace the CA"
+before=$(containers)
+dates=$(issued -dates)
+old_ca=$(openssl x509 -noout -subject <ca.pem)
+refuses 'has not been taken' change --set tls.replaceCa=retire
+follow "Replace the CA"
+new_ca=$(openssl x509 -noout -subject <ca.pem)
+[ "$new_ca" != "$old_ca" ] && [ "$(grep -c BEGIN ca.pem)" = 1 ] || fail "the shop still trusts the old CA"
+[ "$(issued -issuer | sort -u)" = "issuer=${new_ca#subject=}" ] || fail "a certificate is not from the new CA"
+[ "$(issued -dates)" = "$dates" ] || fail "a certificate has changed its lifetime"
+[ "$(containers)" = "$before" ] || fail "the replacement has restarted a node"
+eventually "Prometheus can read the metrics" scrape
+eventually "the backup has continued" is_backed_up $SECONDS
+check_books 0
+
 begin "Renew the certificates"
 certificates >old-certificates
 before=$(containers)
 follow "Renew certificates"
 until certificates >new-certificates && ! grep -qFf old-certificates new-certificates; do sleep 5; done
 [ "$(containers)" = "$before" ] || fail "the renewal has restarted a node"
-k get secret drachma-ca -o 'jsonpath={.data.ca\.pem}' | base64 --decode | cmp - ca.pem
+secret ca ca | cmp - ca.pem
+secret users owner | openssl x509 -noout -checkend $((3650 * 86400))
 check_books 0
 
 begin "Lose all volumes: neither the chart nor init creates an empty ledger"

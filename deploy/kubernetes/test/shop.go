@@ -5,10 +5,13 @@
 package main
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"os"
 	"strconv"
@@ -26,8 +29,8 @@ const (
 var (
 	// One client keeps its connection, and so meets nodes that shut down. If the node closes that connection, Go sends
 	// the request again on a new one. The other client connects for each payment, and so meets every endpoint.
-	pooled = &http.Client{Timeout: 40 * time.Second}
-	fresh  = &http.Client{Timeout: 40 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	pooled = &http.Client{Timeout: 40 * time.Second, Transport: &http.Transport{DialTLS: dial}}
+	fresh  = &http.Client{Timeout: 40 * time.Second, Transport: &http.Transport{DialTLS: dial, DisableKeepAlives: true}}
 
 	// Each payment holds this for reading, so a writer sees no payment in flight.
 	counter sync.RWMutex
@@ -46,6 +49,17 @@ var (
 	// The names of the payments for which a webhook has arrived.
 	announced sync.Map
 )
+
+// dial reads the trusted CAs for each connection. A restart, as other applications need for that, would lose the books.
+func dial(network, address string) (net.Conn, error) {
+	trusted, err := os.ReadFile("/etc/shop/ca.pem")
+	if err != nil {
+		return nil, err
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(trusted)
+	return tls.DialWithDialer(&net.Dialer{Timeout: 30 * time.Second}, network, address, &tls.Config{RootCAs: roots})
+}
 
 // call sends one request, and returns the response's body if it has the expected status.
 func call(client *http.Client, method, path, name, body string, expected int) ([]byte, error) {

@@ -12,7 +12,6 @@ spec:
       imagePullPolicy: IfNotPresent
       command: [shop]
       env:
-        - { name: SSL_CERT_FILE, value: /etc/shop/ca.pem }
         - { name: TOKEN, valueFrom: { secretKeyRef: { name: shop, key: payments.token } } }
       volumeMounts: [{ name: secret, mountPath: /etc/shop }]
   volumes: [{ name: secret, secret: { secretName: shop } }]

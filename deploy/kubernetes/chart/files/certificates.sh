@@ -1,7 +1,7 @@
 #!/bin/bash
-# Refuses values that would harm a release. Then adds the missing certificates to its Secrets, and renews those of an
-# earlier generation. It can be interrupted and repeated. templates/certificates.yaml sets the variables, and grants no
-# right to change the CA.
+# Refuses values that would harm a release. Then takes the requested step of replacing the CA, adds the missing
+# certificates to its Secrets, and renews those of an earlier generation. It can be interrupted and repeated.
+# templates/certificates.yaml sets the variables, and grants the right to change the CA only for such a step.
 set -euo pipefail
 umask 077
 
@@ -45,7 +45,12 @@ issue_identity() { drachma access cert renew "$1" --dir . --days 3653 --output j
 
 # Some clients refuse a server's certificate that is valid for more than 825 days.
 issue_https() {
-  openssl req -config /dev/null -x509 -CA ca.pem -CAkey ca.key -days 825 -subj "/CN=$RELEASE" \
+  local trusted
+  trusted=$(<ca.pem)
+  # Between the steps `nodes` and `retire`, ca.key belongs to the last certificate instead of the first.
+  if [[ -e ca.replacement && $(<ca.replacement) == 'Step: nodes'* ]]; then trusted=-----BEGIN${trusted##*-----BEGIN}; fi
+  echo "$trusted" >issuer.crt
+  openssl req -config /dev/null -x509 -CA issuer.crt -CAkey ca.key -days 825 -subj "/CN=$RELEASE" \
     -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -keyout https.key -out https.crt \
     -addext "subjectAltName=$HTTPS_NAMES" -addext extendedKeyUsage=serverAuth -addext authorityKeyIdentifier=keyid
   cat https.key https.crt >"$1.pem"
@@ -64,6 +69,39 @@ If the CA and all its certificates are lost, clear the value clusterId once, to 
     fi
   done
   [ ${#files[@]} -eq 0 ] || store "$1" "${files[@]}" ca.pem generation
+}
+
+# has_same_ca SECRET: whether it trusts the CAs of ca.pem, or an interrupted step has yet to bring it there.
+has_same_ca() {
+  local ours theirs
+  ours=$(<ca.pem)
+  theirs=$(<"$1/ca.pem")
+  case $REPLACE_CA in
+    trust) [[ $ours == "$theirs"* ]] ;;
+    retire) [[ $theirs == *"$ours" ]] ;;
+    *) [ "$ours" = "$theirs" ] ;;
+  esac
+}
+
+# store_changed SECRET: stores those of its files that differ in the working directory.
+store_changed() {
+  local file files=()
+  for file in "$1"/{*.pem,ca.key,ca.replacement}; do
+    [[ -e $file && $(<"$file") != "$(<"${file#*/}")" ]] || continue
+    files+=("${file#*/}")
+  done
+  [ ${#files[@]} -eq 0 ] || store "$1" "${files[@]}"
+}
+
+# The command asks the nodes whether the step is safe. The CA is stored first, so that no certificate outlives its key.
+replace_ca() {
+  local file secret
+  for file in {nodes,users,https}/*.pem; do
+    [[ ! -e $file || $file == */ca.pem ]] || install -m 600 "$file" .
+  done
+  drachma access cert replace-ca "$REPLACE_CA" --dir . --yes --timeout 30s
+  touch ca/ca.replacement
+  for secret in ca nodes users https; do store_changed $secret; done
 }
 
 echo "Authorization: Bearer $(cat $account/token)" >authorization
@@ -86,17 +124,21 @@ Keep the values groups and replicas, as --reset-then-reuse-values does. To drop 
 If $node has never been in a group, remove $node.pem from the Secret $RELEASE-nodes"
 done
 
+[[ -z $REPLACE_CA || -d ca ]] || fail "there is no Secret $RELEASE-ca whose CA could be replaced: clear tls.replaceCa"
+
 # A second CA would split the cluster, so any trace of a first one rules it out.
 if [ -d ca ]; then
-  mv ca/ca.key ca/ca.pem .
+  install -m 600 ca/ca.* .
   for secret in nodes users https; do
-    [ ! -e $secret/ca.pem ] || [ "$(<$secret/ca.pem)" = "$(<ca.pem)" ] ||
+    [ ! -e $secret/ca.pem ] || has_same_ca $secret ||
       fail "the Secrets $RELEASE-ca and $RELEASE-$secret have different CAs: restore $RELEASE-ca from your copy"
   done
 elif [[ ! -d nodes && ! -d users && ! -e https/ca.pem && -z $CLUSTER_ID ]]; then
   drachma access cert create --dir . --output json >/dev/null
   store ca ca.key ca.pem
 fi
+
+[ -z "$REPLACE_CA" ] || replace_ca
 
 read -ra nodes <<<"$NODE_IDS"
 update nodes issue_identity "${nodes[@]}"

@@ -26,7 +26,7 @@ spec:
             - -ec
             - |
               mkdir -p /etc/drachma/tls
-              ln -sf /etc/mounted/{access.toml,owner.pem,ca.key,ca.pem} /etc/drachma/tls
+              ln -sf /etc/mounted/{access.toml,owner.pem,ca.key,ca.pem,ca.replacement} /etc/drachma/tls
               ln -sf /etc/mounted/{cluster.toml,backup.key} /etc/drachma
               trap 'exit 0' TERM
               sleep infinity & wait
@@ -52,7 +52,7 @@ spec:
               # With your own CA, its key is elsewhere.
               - secret:
                   name: {{ .Release.Name }}-ca
-                  items: [{ key: ca.key, path: ca.key }]
+                  items: [{ key: ca.key, path: ca.key }, { key: ca.replacement, path: ca.replacement }]
                   optional: true
               {{- with .Values.backup.keySecret }}
               - secret: { name: {{ quote . }} }

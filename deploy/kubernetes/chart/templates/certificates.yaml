@@ -29,6 +29,7 @@ spec:
         - { name: NAMESPACE, value: {{ quote .Release.Namespace }} }
         - { name: CLUSTER_ID, value: {{ .Values.clusterId | default "" | quote }} }
         - { name: GENERATION, value: {{ int .Values.tls.generation | quote }} }
+        - { name: REPLACE_CA, value: {{ .Values.tls.replaceCa | default "" | quote }} }
         - { name: NODE_IDS, value: "{{ range include "drachma.nodes" . | fromYamlArray }}{{ .id }} {{ end }}" }
         - { name: LAST_NODE, value: {{ mul .Values.groups .Values.replicas | quote }} }
         - { name: HTTPS_NAMES, value: "{{ if not .Values.tls.httpsSecret }}DNS:{{ join ",DNS:" $hosts }}{{ end }}" }
@@ -58,7 +59,10 @@ metadata: {{- $metadata | nindent 2 }}
 rules:
   # Kubernetes cannot restrict this verb to names.
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
-  - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ $name }}-ca] }
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get{{ if .Values.tls.replaceCa }}, patch{{ end }}]
+    resourceNames: [{{ $name }}-ca]
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, patch]
