@@ -10,7 +10,9 @@ use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark, LogStart};
 use drachma_protocol::log::proof::MarkProof;
 use drachma_protocol::log::record::RememberedAck;
-use drachma_protocol::message::access::{AccessCall, AccessPage, AccessRefusal, DenyCall, SetAccessCall};
+use drachma_protocol::message::access::{
+    AccessCall, AccessPage, AccessRefusal, CertificateReport, CertificateUse, DenyCall, SetAccessCall,
+};
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::changes::{
@@ -313,6 +315,7 @@ fn every_definition_matches_the_code() {
     );
     records!(definitions, checked: AccessVersion, AccessList);
     tolerant_records!(definitions, checked: AccessCall, AccessPage, SetAccessCall, DenyCall, AccessRefusal);
+    tolerant_records!(definitions, checked: CertificateReport, CertificateUse);
     records!(
         definitions, checked: CutCall, TrialBalanceRequest, CompletenessRequest, GroupPosition, TrialBalance,
         CodeTotals, PeriodFence
