@@ -76,7 +76,7 @@ pub(super) fn on_command(
         CommandBody::Transfers(all) => (all.len(), 0, DEADLINE_LIMIT),
     };
     let is_admitted = has_capacity(serving, &by, count, cx.shared.limits.in_progress)
-        && !body.is_refused_at(cx.shared.limits.pressure)
+        && !body.is_refused_at(cx.shared.reserve.pressure())
         && has_memory(serving, &by, memory);
     if !is_admitted {
         let refused =
@@ -127,7 +127,7 @@ fn admit(
     if !transaction.is_allowed_by(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }
-    if cx.shared.limits.pressure.refuses(&transaction) {
+    if !cx.shared.reserve.admit_attempt(&transaction, by, cx.now) {
         return serving.requests.finish(item, &TransferResult::Retry.into(), cx.effects);
     }
     if !transaction.keeps_id(by) {

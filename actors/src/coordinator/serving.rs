@@ -361,6 +361,12 @@ impl ServingCoordinator {
         if txn.waiters.is_empty() && !is_due {
             return self.finish(id, &TransferResult::Unknown.into(), cx);
         }
+        // Each attempt is logged anew.
+        if let Some(transaction) = txn.action.transaction()
+            && !cx.shared.reserve.admit_attempt(transaction, &txn.by, cx.now)
+        {
+            return self.finish(id, &TransferResult::Retry.into(), cx);
+        }
         for waiter in &txn.waiters {
             self.requests.defer(*waiter, cx.effects);
         }

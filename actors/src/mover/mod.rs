@@ -218,7 +218,7 @@ impl ServingMover {
             }
             MoveMessage::Piece(piece) if !self.has_space(piece.rows.len() as u64) => report_disk_full(piece.stream, cx),
             // This group is out of memory, so it drops them. The source sends them again.
-            MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.limits.pressure.is_full() => {}
+            MoveMessage::Offer(_) | MoveMessage::Piece(_) if cx.shared.reserve.pressure().is_full() => {}
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
                 if self.imports.admit(piece.stream, piece.number) {

@@ -78,7 +78,7 @@ impl ParticipantBundles {
             if !entry.ending {
                 entry.send_vote(cx);
             }
-        } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.limits.pressure.is_full() {
+        } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.reserve.pressure().is_full() {
             // Further ones are dropped. The coordinator finds out when it probes.
             self.entries.insert(bundle.id, BundleState::new(Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));

@@ -22,7 +22,6 @@ use drachma_ledger::output::{InDoubt, TxnOutput};
 use drachma_protocol::ids::{Attempt, NodeId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
-use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::step_batch::StepBatchReply;
 use drachma_protocol::message::txn::{
     Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
@@ -152,8 +151,7 @@ impl ServingParticipant {
         if self.attempts.len() >= cx.shared.limits.in_progress {
             return ignore::<ServingParticipant>("a prepare beyond the limit", cx);
         }
-        let pressure = cx.shared.limits.pressure;
-        if pressure.is_full() && prepare.action.decode().is_none_or(|action| is_refused(&action, pressure)) {
+        if cx.shared.reserve.pressure().is_full() && !admit_to_reserve(&prepare, cx) {
             // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
             // coordinator that releases need.
             let vote = Some(OwnVote { kind: VoteKind::Expired, counter: prepare.age.counter, at: Moment::default() });
@@ -305,12 +303,13 @@ impl ServingParticipant {
     }
 }
 
-/// Whether an action is refused under this memory or disk pressure. An expiry never is, because it frees memory.
-fn is_refused(action: &Action, pressure: Pressure) -> bool {
-    match action {
-        Action::Transfer(_) => pressure.is_full(),
-        Action::Transaction(transaction) => pressure.refuses(transaction),
-        Action::Expire(_) => false,
+/// Whether a full group logs a prepare. An expiry always passes: it frees memory, and each hold has only one.
+fn admit_to_reserve(prepare: &Prepare, cx: &mut Context<'_>) -> bool {
+    let Some(action) = prepare.action.decode() else { return false };
+    match &action {
+        Action::Transfer(_) => false,
+        Action::Transaction(transaction) => cx.shared.reserve.admit(transaction, &prepare.by, cx.now),
+        Action::Expire(_) => true,
     }
 }
 

@@ -204,9 +204,9 @@ impl Placer {
                 self.follow = follow;
                 self.stop(effects);
             }
-            LocalMessage::Pressure(pressure) => {
+            LocalMessage::Pressure(shortage) => {
                 if let Some(serving) = &mut self.serving {
-                    serving.refuses_orders = pressure.is_full();
+                    serving.refuses_orders = shortage.pressure.is_full();
                 }
             }
             _ => {}

@@ -27,7 +27,7 @@ use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::placement::policy::Setting;
 
 use super::*;
-use crate::role::Effect;
+use crate::role::{Effect, Shortage};
 use crate::testing;
 
 const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
@@ -585,7 +585,8 @@ fn orders_are_refused_until_the_group_has_a_date() {
     let mut fixture = PlacerFixture::new();
     fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     for (pressure, is_refused) in [(Pressure::Exhausted, true), (Pressure::None, false)] {
-        fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Pressure(pressure)) });
+        let shortage = Shortage { pressure, share: 0 };
+        fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Pressure(shortage)) });
         let response = fixture.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })).unwrap();
         assert_eq!(response == Response::refused(RefusalReason::Overloaded), is_refused, "{response:?}");
     }

@@ -354,6 +354,7 @@ impl Replica {
             has_hole: repair.needs_peer(acceptor, executor, common),
             disk: common.disk.pressure(),
             copy: snapshots.copy_progress(),
+            reserve_share: memory.reserve_share(common.disk),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
 

@@ -13,7 +13,7 @@ use drachma_protocol::message::paxos::Heartbeat;
 use drachma_protocol::time::{Span, Time};
 
 use super::common::Common;
-use crate::role::{FreeSpace, MemoryState};
+use crate::role::{FreeSpace, MemoryState, reserve};
 
 /// After this many reports about memory without a new row, a group is idle: two seconds.
 const IDLE_REPORTS: u32 = 20;
@@ -24,7 +24,7 @@ const DISPENSABLE_PERIOD: Span = Span::from_millis(3_000);
 /// What follows from the node's reports about its memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MemoryWatch {
-    is_full: bool,
+    last: Option<MemoryState>,
     // The rows of the history at the last report, and the reports since that number has changed.
     history_rows: u64,
     idle_reports: u32,
@@ -32,12 +32,17 @@ pub(super) struct MemoryWatch {
 
 impl MemoryWatch {
     pub(super) fn is_full(self) -> bool {
-        self.is_full
+        self.last.is_some_and(|memory| memory.is_full)
+    }
+
+    /// The bytes of the node's reserves that one user may spend.
+    pub(super) fn reserve_share(self, disk: FreeSpace) -> u64 {
+        reserve::share_of_node(disk, self.last)
     }
 
     /// An idle group compresses its newest rows, which no flush will take, a chunk at a time.
     pub(super) fn on_report(&mut self, memory: MemoryState, disk: FreeSpace, ledger: &mut Ledger) {
-        self.is_full = memory.is_full;
+        self.last = Some(memory);
         // Reads wait for applying, so it must not wait for a flush that has no space, as long as memory holds the rows.
         let waits_for_flushes = memory.is_low || !disk.pressure().is_full();
         ledger.limit_backlog(waits_for_flushes.then_some(memory.backlog));

@@ -12,7 +12,6 @@ use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::client::{RefusalReason, Refused};
 use drachma_protocol::message::command::{BundleEnd, Command};
 use drachma_protocol::message::cut::CutCall;
-use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::moves::{Departure, PieceRequest, PieceResponse};
 use drachma_protocol::model::{Grant, Members, Operation, Subject};
 use drachma_protocol::placement::account_locations::MovedAccountList;
@@ -61,7 +60,7 @@ pub enum LocalMessage {
     /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
     FreeSpace(u64),
     /// Leader to coordinator, participant and mover: which writes the group refuses. That ends when this node follows.
-    Pressure(Pressure),
+    Pressure(super::Shortage),
     /// Mover to replica: make the next piece of a stream.
     Pull(PieceRequest),
     /// Replica to mover: the piece.

@@ -30,12 +30,14 @@ mod event;
 pub mod local;
 mod message;
 mod replies;
+pub(crate) mod reserve;
 
 pub use effects::{Effect, Effects};
 pub use event::{Event, RoleSummary, Timer, Trace};
 pub use local::LocalMessage;
 pub use message::Message;
 pub use replies::ReplyQueue;
+pub use reserve::Shortage;
 
 use std::sync::Arc;
 
@@ -78,9 +80,14 @@ impl FreeSpace {
         self.reserve / 4
     }
 
+    /// The space that only freezes, elections, backups and operators may use.
+    fn kept_for_freezes(self) -> u64 {
+        self.reserve / 8
+    }
+
     /// Which writes of clients the disk no longer takes.
     pub fn pressure(self) -> Pressure {
-        if self.free < self.reserve / 8 {
+        if self.free < self.kept_for_freezes() {
             Pressure::Exhausted
         } else if self.free < self.reserve / 4 * 3 {
             Pressure::Full
@@ -96,6 +103,8 @@ pub struct MemoryState {
     pub is_low: bool,
     /// Whether the node has all but used up that budget.
     pub is_full: bool,
+    /// The bytes of that budget that are left.
+    pub free: u64,
     /// The bytes of a group's history that may wait behind a flush before applying waits, too.
     pub backlog: u64,
 }

@@ -8,7 +8,6 @@ use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
-use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::moves::PieceResponse;
 use drachma_protocol::message::placer::InternalAnswer;
 use drachma_protocol::message::txn::VoteKind;
@@ -29,6 +28,7 @@ use super::leaders::LeaderTracker;
 use super::outbox::Outbox;
 use super::paths::Paths;
 use crate::role::local::{Follow, LocalMessage, Serve};
+use crate::role::reserve::Reserve;
 use crate::role::{Effect, Effects, Event, Input, Message, ReplyQueue, Role, RoleSummary};
 
 /// A role of two-phase commit, on one node of a group. `S` is its state while this node leads.
@@ -67,6 +67,8 @@ pub(crate) struct RoleState {
     pub(crate) probe_after: Span,
     pub(crate) inquire_after: Span,
     pub(crate) limits: TxnLimits,
+    /// While the group lacks memory or disk space, only what this admits may begin.
+    pub(crate) reserve: Reserve,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -74,8 +76,6 @@ pub(crate) struct TxnLimits {
     pub(crate) in_progress: usize,
     pub(crate) per_peer: usize,
     pub(crate) bundles: usize,
-    /// While the group lacks memory or disk space, nothing begins that takes more.
-    pub(crate) pressure: Pressure,
     /// For the hash tables, whose keys clients choose.
     pub(crate) seed: u64,
 }
@@ -234,7 +234,8 @@ impl<S: ServingRole> GroupRole<S> {
             answers: ReplyQueue::default(),
             probe_after,
             inquire_after,
-            limits: TxnLimits { in_progress: limit, per_peer: peer_limit, bundles, pressure: Pressure::None, seed },
+            limits: TxnLimits { in_progress: limit, per_peer: peer_limit, bundles, seed },
+            reserve: Reserve::default(),
         };
         GroupRole { shared, phase: RolePhase::Following(Follow { leader: None, no_quorum: false }) }
     }
@@ -255,10 +256,10 @@ impl<S: ServingRole> GroupRole<S> {
                 *phase = RolePhase::Serving(Box::new(S::begin(serve, &mut cx)));
             }
             (LocalMessage::Follow(follow), phase) => {
-                cx.shared.limits.pressure = Pressure::None;
+                cx.shared.reserve = Reserve::default();
                 phase.follow(follow, &mut cx);
             }
-            (LocalMessage::Pressure(pressure), _) => cx.shared.limits.pressure = pressure,
+            (LocalMessage::Pressure(shortage), _) => cx.shared.reserve.set(shortage),
             (LocalMessage::Events(events), RolePhase::Serving(serving)) => {
                 for mut event in events {
                     if let TxnOutput::Voted { vote, .. } = &mut event {

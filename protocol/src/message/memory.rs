@@ -3,7 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Operation, Transaction};
-use crate::wire::codec::wire_tags;
+use crate::wire::codec::{Encode, wire_tags};
+
+/// The most bytes of name, note and labels with which a transaction may use a reserve. A capture or a freeze with all
+/// the metadata that HTTP allows has less.
+const RESERVE_RECORD_LIMIT: usize = 32 * 1024;
 
 /// How short a node or a group is of memory or disk space.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -24,10 +28,12 @@ impl Pressure {
         self >= Pressure::Full
     }
 
-    /// Whether a transaction must wait until there is capacity.
+    /// Whether a transaction must wait until there is capacity. The others are charged to their user's share of the
+    /// reserve.
     pub fn refuses(self, transaction: &Transaction) -> bool {
         match self {
             Pressure::None => false,
+            _ if transaction.naming.encoded_len() + transaction.labels.encoded_len() > RESERVE_RECORD_LIMIT => true,
             Pressure::Full => transaction.takes_memory(),
             Pressure::Exhausted => {
                 // Each further account or deleted key would take space, too.

@@ -56,7 +56,8 @@ impl MemoryWatch {
         *measured = Some(Measurement { interval, resident });
         let is_low = is_near_limit(resident, self.settings().bytes());
         let is_full = self.update_is_full(resident);
-        MemoryState { is_low, is_full, backlog: self.settings().backlog(self.groups) }
+        let free = self.settings().bytes().saturating_sub(resident);
+        MemoryState { is_low, is_full, free, backlog: self.settings().backlog(self.groups) }
     }
 
     pub(crate) fn status(&self) -> MemoryStatus {

@@ -11,7 +11,6 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::level::{Level, WriteDone, WriteResult};
-use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::model::ItemResult;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
@@ -25,7 +24,8 @@ use super::open_shards::OpenShards;
 use super::shares::Shares;
 use crate::leader::common::Context;
 use crate::role::local::LARGE_ENTRY;
-use crate::role::{Effect, Effects, Event, LocalMessage};
+use crate::role::reserve::Reserve;
+use crate::role::{Effect, Effects, Event, LocalMessage, Shortage};
 
 /// Maximum size of an entry's commands in bytes; a larger command gets its own entry. Limited, because one step copies
 /// the entry for up to six followers.
@@ -47,7 +47,7 @@ pub(super) struct Commands {
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no space for any of the waiting clients' commands.
     clients_first: bool,
-    pressure: Pressure,
+    reserve: Reserve,
     // Whether this node is low on memory.
     pub(super) is_memory_low: bool,
     pub(super) open: OpenShards,
@@ -143,30 +143,34 @@ impl WaitingClient {
 
 impl Commands {
     /// Begins or ends refusing writes, here and in the roles that other groups send to.
-    pub(super) fn set_pressure(&mut self, pressure: Pressure, effects: &mut Effects) {
-        if std::mem::replace(&mut self.pressure, pressure) != pressure {
+    pub(super) fn set_shortage(&mut self, shortage: Shortage, effects: &mut Effects) {
+        if self.reserve.shortage() != shortage {
+            self.reserve.set(shortage);
             for role in [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
-                effects.send_local(role, LocalMessage::Pressure(pressure));
+                effects.send_local(role, LocalMessage::Pressure(shortage));
             }
         }
     }
 
-    /// Decides whether a client's command is proposed in full (`None`), in part, or refused. `waited` is the time since
-    /// its arrival.
-    fn admit(&self, pending: &mut PendingCommand, waited: Span) -> Result<Option<Box<PartialBatch>>, Refused> {
+    /// Decides whether a client's command is proposed in full (`None`), in part, or refused.
+    fn admit(&mut self, pending: &mut PendingCommand, now: Time) -> Result<Option<Box<PartialBatch>>, Refused> {
+        if now.since(pending.arrived) >= pending.deadline {
+            return Err(Refused { why: RefusalReason::Expired, leader: None, after: Span(0) });
+        }
+        if !self.reserve.pressure().is_full() {
+            return Ok(None);
+        }
+        let bytes = pending.bytes();
+        let by = &pending.by;
         match &mut pending.command {
-            _ if waited >= pending.deadline => {
-                Err(Refused { why: RefusalReason::Expired, leader: None, after: Span(0) })
-            }
-            ClientWork::Cancel(..) if self.pressure == Pressure::Exhausted => Err(OVERLOADED),
-            ClientWork::Command(command) if self.pressure.is_full() => {
-                match load_shedding::admit(command, self.pressure) {
+            ClientWork::Cancel(..) => self.reserve.admit_cancel(bytes, by, now).then_some(None).ok_or(OVERLOADED),
+            ClientWork::Command(command) => {
+                match load_shedding::admit(command, |transaction| self.reserve.admit(transaction, by, now)) {
                     AdmittedPart::All => Ok(None),
                     AdmittedPart::Part(partial) => Ok(Some(Box::new(partial))),
                     AdmittedPart::Nothing => Err(OVERLOADED),
                 }
             }
-            _ => Ok(None),
         }
     }
 
@@ -234,7 +238,7 @@ impl Commands {
         let internal = commands.len();
         while let Some(mut pending) = self.batch.pop(space(&commands, bytes), &blocked) {
             let waited = now.since(pending.arrived);
-            let partial = match self.admit(&mut pending, waited) {
+            let partial = match self.admit(&mut pending, now) {
                 Ok(partial) => partial,
                 Err(refusal) => {
                     effects.reply(pending.origin, Response::Refused(refusal));
@@ -329,6 +333,7 @@ mod tests {
     use drachma_protocol::message::command::{Bundle, BundleGrants};
     use drachma_protocol::message::command::{ClientCommand, CommandKind};
     use drachma_protocol::message::command::{Decide, Resolve, Verdict};
+    use drachma_protocol::message::memory::Pressure;
     use drachma_protocol::message::moves::{Handover, MoveCommand, ShardSummary};
     use drachma_protocol::model::{Grant, KEY_LIMIT, Key, Reply, ScanRows, Transfer, UserName};
     use drachma_protocol::placement::layout::{AccountRange, Layout};
@@ -494,6 +499,45 @@ mod tests {
         assert_eq!(leader.proposed(1), "Decide");
         leader.apply(2);
         assert_eq!(leader.proposed(2), "Resolve");
+    }
+
+    #[test]
+    fn a_full_group_logs_only_a_users_share_of_transactions_batches_and_cancellations() {
+        use drachma_protocol::model::{Operation, Transaction};
+
+        let deletion = Operation::Delete(Key::new(vec![b'k'; KEY_LIMIT]).unwrap());
+        let transaction = Transaction::new(TransferId(1), Vec::new(), vec![deletion]);
+        let deadline = Span(u64::MAX);
+        let command = |kind, count, body: Vec<u8>| {
+            ClientWork::Command(ClientCommand { kind, deadline, epoch: Epoch(1), count, body: body.into() })
+        };
+        for work in [
+            command(CommandKind::Transaction, 1, to_vec(&transaction)),
+            command(CommandKind::TransactionsAtOnce, 9, to_vec(&vec![transaction.clone(); 9])),
+            ClientWork::Cancel(TxnId::default(), None),
+        ] {
+            let mut commands = Commands::default();
+            commands.set_shortage(Shortage { pressure: Pressure::Full, share: 0 }, &mut effects());
+            let mut slot = Slot(0);
+            let mut logged_bytes = |user: &str| {
+                let pending = PendingCommand {
+                    origin: Origin::default(),
+                    ack_level: AckLevel::Result,
+                    arrived: Time(0),
+                    deadline,
+                    command: work.clone(),
+                    by: Grant::new(user.parse().unwrap(), &[], None, None).unwrap(),
+                };
+                commands.push(pending, &mut effects());
+                slot = slot.next();
+                commands.shares.on_applied(slot, Time(0));
+                commands.next_entry(slot, Time(0), &mut effects()).map_or(0, |entry| to_vec(&entry).len())
+            };
+            let flood: usize = (0..400).map(|_| logged_bytes("greedy")).sum();
+            assert!((1..64 << 10).contains(&flood), "{flood}");
+            assert_eq!(logged_bytes("greedy"), 0);
+            assert!(logged_bytes("honest") > 0);
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ use crate::leader::candidate::PromisedReplica;
 use crate::leader::common::Common;
 use crate::paxos::membership::Membership;
 use crate::paxos::peer_progress::AcceptedPosition;
+use crate::role::Shortage;
 
 /// Minimum interval between sending the same entries to the same follower again.
 const RESEND_AFTER: Span = Span::from_millis(10);
@@ -66,6 +67,7 @@ struct FollowerHealth {
     free_space: u64,
     is_memory_full: bool,
     disk: Pressure,
+    reserve_share: u64,
     has_hole: bool,
     copy: Option<CopyProgress>,
 }
@@ -257,11 +259,24 @@ impl Followers {
         Some(sizes.fold(own, u64::min))
     }
 
+    /// The group's pressure, and the smallest share among the nodes that have it. The group does without those that
+    /// have more.
+    pub(super) fn shortage(&self, is_memory_low: bool, common: &Common) -> Shortage {
+        let pressure = self.pressure(is_memory_low, common);
+        if !pressure.is_full() {
+            return Shortage::default();
+        }
+        let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
+        let short = voters.chain(self.get(self.own)).filter(|voter| voter.pressure() == pressure);
+        let share = short.filter_map(|voter| voter.health).map(|health| health.reserve_share).min();
+        Shortage { pressure, share: share.unwrap_or(0) }
+    }
+
     /// The pressure on the leader's node, or on the voters without which the group has no quorum.
     ///
     /// If the leader's memory is low, one voter with full memory is enough: equal nodes fill up together, and the first
     /// would not last until the others do.
-    pub(super) fn pressure(&self, is_memory_low: bool, common: &Common) -> Pressure {
+    fn pressure(&self, is_memory_low: bool, common: &Common) -> Pressure {
         let voters = || self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         let reaches = |level: Pressure| {
             self.get(self.own).is_some_and(|own| own.pressure() >= level)
@@ -410,6 +425,7 @@ impl Followers {
                 free_space: ack.free_space,
                 is_memory_full: ack.is_memory_full,
                 disk: ack.disk,
+                reserve_share: ack.reserve_share,
                 has_hole: ack.has_hole,
                 copy: ack.copy,
             });

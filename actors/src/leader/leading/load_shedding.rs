@@ -1,12 +1,12 @@
 //! Load shedding: decides which client commands a group still accepts while its nodes lack memory or disk space.
 //!
 //! The decision depends on measurements, which differ between replicas. So it only keeps commands out of the log, and
-//! never gives an id an outcome. Commands that free memory are admitted, or a full group would stay full.
+//! never gives an id an outcome. Commands that free memory are admitted, or a full group would stay full, but only
+//! within their user's share of the [reserve](crate::role::reserve).
 
 use drachma_ledger::output::CommandResult;
 use drachma_protocol::message::client::TransactionItem;
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::model::{BATCH_LIMIT, Transaction, TransferResult};
 use drachma_protocol::wire::codec::{Decode, Reader, encode_array_len, from_slice};
 
@@ -27,20 +27,18 @@ pub(super) struct PartialBatch {
 
 /// Decides how much of a command is admitted. A batch is filtered rather than refused, because client libraries put the
 /// releases of one caller in a batch with the new holds of another.
-pub(super) fn admit(command: &mut ClientCommand, pressure: Pressure) -> AdmittedPart {
+pub(super) fn admit(command: &mut ClientCommand, mut admits: impl FnMut(&Transaction) -> bool) -> AdmittedPart {
     match command.kind {
-        CommandKind::Transaction
-            if from_slice(&command.body).is_ok_and(|transaction| !pressure.refuses(&transaction)) =>
-        {
+        CommandKind::Transaction if from_slice(&command.body).is_ok_and(|transaction| admits(&transaction)) => {
             AdmittedPart::All
         }
-        CommandKind::TransactionsAtOnce => filter_batch(command, pressure).unwrap_or(AdmittedPart::Nothing),
+        CommandKind::TransactionsAtOnce => filter_batch(command, admits).unwrap_or(AdmittedPart::Nothing),
         _ => AdmittedPart::Nothing,
     }
 }
 
 /// Removes the refused transactions from a batch. Returns `None` if the batch is malformed, or nothing is left.
-fn filter_batch(command: &mut ClientCommand, pressure: Pressure) -> Option<AdmittedPart> {
+fn filter_batch(command: &mut ClientCommand, mut admits: impl FnMut(&Transaction) -> bool) -> Option<AdmittedPart> {
     let body = &command.body;
     let mut reader = Reader::new(&command.body);
     let count = reader.array_len().ok().filter(|count| *count == command.count && *count as usize <= BATCH_LIMIT)?;
@@ -48,11 +46,11 @@ fn filter_batch(command: &mut ClientCommand, pressure: Pressure) -> Option<Admit
     let mut kept = Vec::new();
     for index in 0..count {
         let start = body.len() - reader.remaining();
-        if pressure.refuses(&Transaction::decode(&mut reader).ok()?) {
-            partial.withheld.push(index);
-        } else {
+        if admits(&Transaction::decode(&mut reader).ok()?) {
             partial.proposed.push(index);
             kept.extend_from_slice(&body[start..body.len() - reader.remaining()]);
+        } else {
+            partial.withheld.push(index);
         }
     }
     reader.finish().ok()?;
@@ -93,6 +91,7 @@ impl PartialBatch {
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::{AccountId, Epoch, TransferId};
+    use drachma_protocol::message::memory::Pressure;
     use drachma_protocol::model::{CaptureHold, Key, Operation, Outcome, PlaceHold, Put, Transfer, Value};
     use drachma_protocol::time::Span;
     use drachma_protocol::wire::codec::to_vec;
@@ -119,14 +118,13 @@ mod tests {
         let body = to_vec(&batch.to_vec()).into();
         let mut command = ClientCommand { kind, deadline: Span(1), epoch: Epoch(1), count: 5, body };
 
+        let admits = |transaction: &Transaction| !Pressure::Full.refuses(transaction);
+
         // A batch with a wrong count is refused. Of a valid one, only transactions 1 and 3 pass.
-        assert!(matches!(
-            admit(&mut ClientCommand { count: 4, ..command.clone() }, Pressure::Full),
-            AdmittedPart::Nothing
-        ));
-        let AdmittedPart::Part(partial) = admit(&mut command, Pressure::Full) else { panic!("a part passes") };
+        assert!(matches!(admit(&mut ClientCommand { count: 4, ..command.clone() }, admits), AdmittedPart::Nothing));
+        let AdmittedPart::Part(partial) = admit(&mut command, admits) else { panic!("a part passes") };
         assert_eq!((command.count, from_slice(&command.body)), (2, Ok(vec![batch[1].clone(), batch[3].clone()])));
-        assert!(matches!(admit(&mut command, Pressure::Full), AdmittedPart::All));
+        assert!(matches!(admit(&mut command, admits), AdmittedPart::All));
 
         // Results for index 1 of the reduced batch belong to index 3 of the client's.
         let item = |index, result: TransferResult| TransactionItem { index, done: result.into() };

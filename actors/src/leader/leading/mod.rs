@@ -60,7 +60,7 @@ use super::common::{Common, Context, KnownLeader, PhaseChange};
 use crate::paxos::peer_progress::AcceptedPosition;
 use crate::paxos::window::LogWindow;
 use crate::role::local::{CutTicket, PendingRead, Serve};
-use crate::role::{Effect, Event, LocalMessage, RoleSummary, Timer};
+use crate::role::{Effect, Event, LocalMessage, RoleSummary, Shortage, Timer};
 use commands::{Commands, OVERLOADED};
 use consistency_levels::PendingAcks;
 use digests::Digests;
@@ -229,9 +229,9 @@ impl Leading {
     /// commands that they still propose wait for the date.
     fn update_pressure(&mut self, cx: &mut Context<'_>) {
         let lacks_date = self.replication.clock.lacks_date();
-        let for_date = if lacks_date { Pressure::Exhausted } else { Pressure::None };
-        let for_space = self.replication.followers.pressure(self.commands.is_memory_low, cx.common);
-        self.commands.set_pressure(for_space.max(for_date), cx.effects);
+        let for_date = Shortage { pressure: if lacks_date { Pressure::Exhausted } else { Pressure::None }, share: 0 };
+        let for_space = self.replication.followers.shortage(self.commands.is_memory_low, cx.common);
+        self.commands.set_shortage(if lacks_date { for_date } else { for_space }, cx.effects);
         // A lack of space does not stop the placer, because its orders are the cure.
         if std::mem::replace(&mut self.has_stopped_placer, lacks_date) != lacks_date {
             cx.effects.send_local(RoleKind::Placer, LocalMessage::Pressure(for_date));

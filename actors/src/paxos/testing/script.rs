@@ -226,7 +226,7 @@ impl TestGroup {
     }
 
     fn set_memory(&mut self, node: NodeId, state: &str) {
-        let memory = MemoryState { is_low: state != "free", is_full: state == "full", backlog: u64::MAX };
+        let memory = MemoryState { is_low: state != "free", is_full: state == "full", free: 0, backlog: u64::MAX };
         self.step(node, RoleKind::Replica, Input::Memory(memory));
         self.step(node, RoleKind::Leader, Input::Memory(memory));
     }

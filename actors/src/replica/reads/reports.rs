@@ -166,7 +166,11 @@ mod tests {
         }
 
         fn on_memory(&mut self, is_low: bool, now: Time) {
-            self.reports.on_memory(MemoryState { is_low, is_full: false, backlog: 0 }, &self.common.config, now);
+            self.reports.on_memory(
+                MemoryState { is_low, is_full: false, free: 0, backlog: 0 },
+                &self.common.config,
+                now,
+            );
         }
     }
 

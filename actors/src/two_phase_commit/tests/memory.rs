@@ -3,10 +3,11 @@
 use drachma_protocol::format::{FORMAT, NEXT};
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::memory::Pressure;
-use drachma_protocol::model::{Action, PlaceHold, ReleaseHold, Transfer, TransferResult};
+use drachma_protocol::model::{Action, Naming, PlaceHold, ReleaseHold, Transfer, TransferResult, TxnName, UserRole};
 use drachma_protocol::placement::cluster::GroupFact;
 
 use super::*;
+use crate::role::Shortage;
 
 /// A serving role, with the effects of its inputs.
 struct Serving(RoleFixture);
@@ -28,7 +29,8 @@ impl Serving {
 
     /// Notifies the role that its group is out of memory.
     fn fill(&mut self) {
-        self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(Pressure::Full)) });
+        let shortage = Shortage { pressure: Pressure::Full, share: 0 };
+        self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(shortage)) });
     }
 }
 
@@ -110,6 +112,50 @@ fn a_coordinator_without_memory_begins_only_the_releases_of_a_batch() {
         begun.iter().map(|action| action.transaction().map(|txn| txn.id)).collect::<Vec<_>>(),
         [Some(TransferId(2))]
     );
+}
+
+/// A release with a note, of which two fit the least share of a reserve.
+fn release_with_note(number: usize) -> Transaction {
+    let [_, release] = hold_and_release();
+    let name: TxnName = format!("shop:{number}").parse().unwrap();
+    release.named(Naming { ledgers: vec![1], note: vec![0; 30_000].into(), ..name.into() })
+}
+
+fn poster(name: &str) -> Grant {
+    Grant::new(name.parse().unwrap(), &[UserRole::Poster], None, None).unwrap()
+}
+
+#[test]
+fn a_full_participant_logs_only_a_users_share_of_prepares() {
+    let mut role = Serving::new("participant");
+    role.fill();
+    let logged = [(1, "greedy"), (2, "greedy"), (3, "greedy"), (4, "honest")].map(|(id, user)| {
+        let mut input = role.parse(&format!("prepare n1 {id}:1->101:1 5#1"));
+        let Input::Message { message: Message::Txn(TxnMessage::Prepare(prepare)), .. } = &mut input else { panic!() };
+        prepare.action = Action::from(release_with_note(id)).into();
+        prepare.by = poster(user);
+        proposes(&role.step(input))
+    });
+    assert_eq!(logged, [true, true, false, true]);
+}
+
+#[test]
+fn a_full_coordinator_begins_only_a_users_share_of_transactions() {
+    let mut role = Serving::new("coordinator");
+    role.fill();
+    let logged = [(1, "greedy"), (2, "greedy"), (3, "greedy"), (4, "honest")].map(|(id, user)| {
+        let [_, mut release] = hold_and_release();
+        release.id = TransferId(100 + id);
+        let key = drachma_protocol::model::Key::new(vec![b'k'; 1_000]).unwrap();
+        release.operations.extend(vec![Operation::Delete(key); 25]);
+        let kind = CommandKind::TransactionAcross;
+        let body = to_vec(&release).into();
+        let command = ClientCommand { kind, deadline: Span(1_000_000), epoch: Epoch(1), count: 1, body };
+        let request = Request { group: GroupId(1), call: Call::Command(command) };
+        let origin = Origin { connection: 1, correlation: id as u64 };
+        proposes(&role.step(Input::Request { origin, request, by: poster(user) }))
+    });
+    assert_eq!(logged, [true, true, false, true]);
 }
 
 #[test]

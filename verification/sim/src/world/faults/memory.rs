@@ -15,5 +15,5 @@ pub(crate) fn memory_state(ctx: &Context<'_>, node: usize) -> MemoryState {
     let drawn = Rng::new((ctx.now / PERIOD) << 16 | node as u64).below(100);
     let is_low = drawn < 2 * percent;
     let is_full = drawn < percent;
-    MemoryState { is_low, is_full, backlog: if is_full { 0 } else { u64::MAX } }
+    MemoryState { is_low, is_full, free: 0, backlog: if is_full { 0 } else { u64::MAX } }
 }
