@@ -259,6 +259,34 @@ fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
 }
 
 #[test]
+fn large_deletions_do_not_spend_the_reserve_of_a_full_disk() {
+    use drachma_protocol::ids::{AccountId, TransferId};
+    use drachma_protocol::model::{Freeze, Key, Operation, Status, Transaction, Update};
+
+    let mut cluster = start("large_deletions_do_not_spend", &[&["n1"]]);
+    cluster.local.stop_all().unwrap();
+    let Some(disk) = move_to_small_disk(&cluster, N1, 96) else { return skip("mounting a file system needs root") };
+    cluster.start_all();
+    // The reserve is 32 MiB, of which 4 are kept for freezes. So a share has at most 1 MiB.
+    fill(&disk.0, 20);
+    wait_until("g1 refuses payments", || {
+        cluster.cli(&["transfer", "1", "2", "1", "--timeout", "300ms"]).status.code() == Some(3)
+    });
+    let commits = |id, operations, deadline| {
+        let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
+        cluster.block_on(cluster.client.transact(&transaction, Some(deadline))).status == Status::Committed
+    };
+    // Each is charged 45 kB, so the least share, which a leader assumes without a measurement, would take two.
+    let deletions = vec![Operation::Delete(Key::new(vec![b'k'; 1_000]).unwrap()); 20];
+    assert!((1..=4).all(|id| commits(id, deletions.clone(), TIMEOUT)));
+    let is_refused = |id| !commits(id, deletions.clone(), std::time::Duration::from_millis(200));
+    assert!((5..25).any(is_refused));
+
+    let freeze = Update { frozen: Some(Freeze::All), ..Update::of(AccountId(1), 1) };
+    assert!(commits(100, vec![Operation::Update(freeze)], TIMEOUT));
+}
+
+#[test]
 fn a_node_starts_and_serves_reads_without_disk_space_for_history() {
     let settings = configuration(1, &[&[1], &[1]]) + "[chaos]\nallowed = true\nsmall_tables = true\n";
     let mut cluster = TestCluster::start("a_start_serves_reads_although_its_history", &settings);

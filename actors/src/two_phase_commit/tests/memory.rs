@@ -146,7 +146,7 @@ fn a_full_coordinator_begins_only_a_users_share_of_transactions() {
     let logged = [(1, "greedy"), (2, "greedy"), (3, "greedy"), (4, "honest")].map(|(id, user)| {
         let [_, mut release] = hold_and_release();
         release.id = TransferId(100 + id);
-        let key = drachma_protocol::model::Key::new(vec![b'k'; 1_000]).unwrap();
+        let key = Key::new(vec![b'k'; 1_000]).unwrap();
         release.operations.extend(vec![Operation::Delete(key); 25]);
         let kind = CommandKind::TransactionAcross;
         let body = to_vec(&release).into();
