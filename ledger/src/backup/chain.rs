@@ -294,15 +294,17 @@ impl BackupPart {
                     books.lost.clone_from(&batch.lost)
                 }
                 // Keys that were deleted in the gap must not return.
-                planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.retain(|key, _| !books.lost.has(key)));
+                planted!(Bug::ScanKeepsOldKeys => {}, else books.keys.remove_all(|key| books.lost.has(key)));
             }
             BackupPart::Changes(_) => {}
             // A scan is ahead of the changes, so it would spoil the keys that have no gap.
             BackupPart::Keys(page) => {
-                books.keys.extend(page.rows.iter().filter(|(key, _)| books.lost.has(key)).cloned())
+                for (key, value) in page.rows.iter().filter(|(key, _)| books.lost.has(key)) {
+                    books.keys.set(key, Some(value));
+                }
             }
             BackupPart::Check(check) => {
-                books.hash_accounts();
+                books.hash_state();
                 books.check(check, tip.has_keys_at(tip.end))?;
             }
         }

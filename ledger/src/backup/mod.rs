@@ -5,11 +5,13 @@
 //! checks the totals of its closings. [`restore`](crate::restore) builds groups from one.
 
 pub mod chain;
+mod keys;
 pub mod recount;
 mod replay;
 mod settings;
 mod verifier;
 
+pub use keys::BookedKeys;
 pub use replay::{LatePostings, Replay, ReplayError};
 pub use settings::SettingsSearch;
 pub use verifier::{LedgerSums, Verifier};

@@ -17,6 +17,7 @@ use drachma_protocol::stream::closing::KeptClosing;
 use drachma_protocol::time::{Date, Timestamp};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
+use super::BookedKeys;
 use crate::collections::table::Table;
 
 /// What is wrong with a stream.
@@ -109,8 +110,10 @@ pub struct Replay {
     account_indexes: Table<AccountId, usize>,
     unchanged: UnchangedAccounts,
     holds: BTreeMap<TxnId, (PendingTransfer, Option<UserName>)>,
+    /// The digest of the open holds, from the first check on. Like the keys, they are too many to hash for each.
+    holds_digest: Option<u128>,
     /// The keys. After a gap in their changes, replace them with a scan.
-    pub keys: BTreeMap<Key, Value>,
+    pub keys: BookedKeys,
     /// The keys that the last gap in a backup concerns. The others are right throughout.
     pub lost: KeyParts,
     /// Whether no scan has ended that gap yet.
@@ -159,7 +162,8 @@ impl Decode for Replay {
             account_indexes,
             unchanged: UnchangedAccounts::default(),
             holds: Decode::decode(reader)?,
-            keys: Decode::decode(reader)?,
+            holds_digest: None,
+            keys: BTreeMap::decode(reader)?.into(),
             lost: Decode::decode(reader)?,
             is_in_gap: Decode::decode(reader)?,
             outcomes: Decode::decode(reader)?,
@@ -196,7 +200,8 @@ impl Replay {
             account_indexes: Table::new(0, parts),
             unchanged: UnchangedAccounts::default(),
             holds: BTreeMap::new(),
-            keys: BTreeMap::new(),
+            holds_digest: None,
+            keys: BookedKeys::default(),
             lost: KeyParts::default(),
             is_in_gap: false,
             outcomes: 0,
@@ -450,12 +455,7 @@ impl Replay {
                         .extend(decided.digest.map(|digest| (decided.id.id, digest)));
                 }
             }
-            ChangeContent::Key((key, Some(value))) => {
-                self.keys.insert(key.detached(), value.detached());
-            }
-            ChangeContent::Key((key, None)) => {
-                self.keys.remove(key);
-            }
+            ChangeContent::Key((key, value)) => self.keys.set(key, value.as_ref()),
             ChangeContent::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => {
                     if self.account_indexes.insert(new.id, self.accounts.len()).is_some() {
@@ -535,11 +535,13 @@ impl Replay {
         let transfer = &hold.transfer;
         let txn = TxnId::from(&hold.transfer);
         let begins = hold.state == PendingState::Open;
-        let is_possible = if begins {
-            self.holds.insert(txn, (*hold, by.cloned())).is_none()
-        } else {
-            self.holds.remove(&txn).is_some_and(|(open, _)| open.transfer == *transfer)
-        };
+        let before = if begins { self.holds.insert(txn, (*hold, by.cloned())) } else { self.holds.remove(&txn) };
+        let before = before.map(|(open, _)| open);
+        if let Some(digest) = &mut self.holds_digest {
+            let after = begins.then_some(hold);
+            *digest = digest.wrapping_sub(digest_of_holds(&before)).wrapping_add(digest_of_holds(after));
+        }
+        let is_possible = before.map(|open| open.transfer) == (!begins).then_some(*transfer);
         if !is_possible || hold.posted > transfer.amount {
             return Err(format!("hold {txn} begins twice, or does not end as it has begun"));
         }
@@ -552,9 +554,15 @@ impl Replay {
         Ok(())
     }
 
-    /// Hashes the accounts, so that later checks only hash those that change.
-    pub(super) fn hash_accounts(&mut self) {
+    /// Hashes the accounts, holds and keys, so that later checks only hash those that change.
+    pub(super) fn hash_state(&mut self) {
         self.unchanged.include_all(&self.accounts);
+        self.holds_digest = Some(self.holds_digest());
+        self.keys.hash();
+    }
+
+    fn holds_digest(&self) -> u128 {
+        self.holds_digest.unwrap_or_else(|| digest_of_holds(self.holds().map(|(hold, _)| hold)))
     }
 
     /// Compares the books, which must have exactly the changes below the check's cut, with the state that the cluster
@@ -564,15 +572,12 @@ impl Replay {
     /// If they differ.
     pub fn check(&self, check: &StateCheck, with_keys: bool) -> Result<(), ReplayError> {
         let accounts = self.unchanged.digest_of_all(&self.accounts);
-        let mut sums = Checksums { accounts, outcomes: self.outcomes, holds: 0 };
-        for (hold, _) in self.holds() {
-            sums.add_hold(hold);
-        }
+        let sums = Checksums { accounts, outcomes: self.outcomes, holds: self.holds_digest() };
         let keys_differ = with_keys
             && check.keys.as_ref().is_some_and(|keys| {
                 let changed: BTreeSet<_> = keys.changed.iter().collect();
-                let kept = self.keys.iter().filter(|(key, _)| !changed.contains(key));
-                kept.fold(0, |sum: u128, (key, value)| sum.wrapping_add(checksum::of_key(key, value))) != keys.digest
+                let left_out = changed.into_iter().filter_map(|key| Some(checksum::of_key(key, self.keys.get(key)?)));
+                left_out.fold(self.keys.digest(), u128::wrapping_sub) != keys.digest
             });
         let parts = [
             ("accounts", sums.accounts != check.sums.accounts),
@@ -583,6 +588,14 @@ impl Replay {
         let differing = parts.into_iter().find(|(_, differs)| *differs);
         differing.map_or(Ok(()), |(what, _)| Err(ReplayError::Differs { cut: check.cut, what }))
     }
+}
+
+fn digest_of_holds<'a>(holds: impl IntoIterator<Item = &'a PendingTransfer>) -> u128 {
+    let mut sums = Checksums::default();
+    for hold in holds {
+        sums.add_hold(hold);
+    }
+    sums.holds
 }
 
 /// The transaction with which version 0.3.0 set a chart.

@@ -27,8 +27,11 @@ pub(super) fn check(all: &[Change], last: &ReplayState, end: &FinalState<'_>) ->
     let window = ChangeWindow { since: FIRST_TIMESTAMP, until: Timestamp(u64::MAX), rows, ..ChangeWindow::default() };
     check_rows(all, &WindowRecord { filter: ChangeFilter::LEDGER, window })?;
     let books = replay_parts(all, origin, parts.iter().zip(&tips), &end.history.checks)?;
-    ReplayState { accounts: books.accounts().map(|account| (account.id, *account)).collect(), keys: books.keys }
-        .check_equal(last)?;
+    ReplayState {
+        accounts: books.accounts().map(|account| (account.id, *account)).collect(),
+        keys: books.keys.into_map(),
+    }
+    .check_equal(last)?;
 
     // The verifier must also notice a loss that changes no sum.
     match parts.iter_mut().find_map(lose_rejection) {

@@ -129,7 +129,7 @@ fn restore(
 ) -> Result<RunOutcome, String> {
     let (mut books, has_keys) = backup::replay(&header.origin, parts, cut, |_, _| {})?;
     books.remove_unfinished_closings();
-    let expected = RestorePoint::new(backup::rows(parts), books.keys, cut)?;
+    let expected = RestorePoint::new(backup::rows(parts), books.keys.into_map(), cut)?;
     let [books_turn, controls] = [old.books.len(), old.closings.len()].map(|count| (count > 0).then_some(TURN));
     let swarm = Swarm { books: books_turn, controls, ..draw_swarm(header, cut, rng) };
     let roles = RealRoles::new(swarm.shape.clone());
