@@ -15,7 +15,7 @@ use drachma_protocol::stream::report::SumsRequest;
 use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
 
-use drachma_protocol::stream::closing::{KeptClosing, are_alike};
+use drachma_protocol::stream::closing::{KeptClosing, RECOMPUTED_CHARTS_LIMIT, are_alike};
 
 /// What a [`Recount`] needs of the accounts and postings, in about 16 bytes for each posting. A closing's date and
 /// chart follow its postings in the stream, so a reader keeps this journal instead of reading the stream twice.
@@ -72,12 +72,41 @@ impl PostingJournal {
     }
 }
 
+/// A ledger's totals by code and by each of its latest charts, for both kinds of date.
+const SERIES_LIMIT: usize = 2 * (1 + RECOMPUTED_CHARTS_LIMIT);
+
 /// Recomputes the totals of closings from a [`PostingJournal`].
+///
+/// Its time does not grow with the number of closings. Those with an [old chart](RECOMPUTED_CHARTS_LIMIT) get only
+/// their totals by code, so reports by that chart read postings, with the same result.
 pub struct Recount {
     closings: Vec<KeptClosing>,
     by_ledger: BTreeMap<u32, Vec<Series>>,
-    /// For each account: its ledger, and the number of its line in each series of that ledger.
-    accounts: Vec<(u32, SmallVec<[u16; 8]>)>,
+    accounts: Vec<CountedAccount>,
+}
+
+/// An account is sorted into lines by its first posting in a closed period. Many have none.
+struct CountedAccount {
+    ledger: u32,
+    code: u16,
+    /// Only kept until then.
+    name: Option<Box<str>>,
+    /// From then on, the number of its line in each series of its ledger.
+    lines: SmallVec<[u16; 8]>,
+}
+
+impl CountedAccount {
+    fn sort_into(&mut self, all: &[Series]) {
+        if !self.lines.is_empty() {
+            return;
+        }
+        let name = self.name.take();
+        // Both kinds of date group alike.
+        for pair in all.chunks(2) {
+            let line = pair[0].line_number(name.as_deref(), self.code);
+            self.lines.extend([line, line]);
+        }
+    }
 }
 
 /// One kind of totals, for all closings that group alike. A posting is added once, however many closings follow it.
@@ -119,17 +148,18 @@ impl Series {
 }
 
 impl Recount {
-    /// Takes only the dates and the charts of the closings.
+    /// Takes only the dates and the charts of the closings, oldest first.
     pub fn new(closings: impl IntoIterator<Item = KeptClosing>) -> Recount {
         let closings: Vec<_> = closings.into_iter().map(|kept| KeptClosing::new(kept.fence, kept.chart)).collect();
         let mut by_ledger = BTreeMap::<u32, Vec<Series>>::new();
-        for (index, closing) in closings.iter().enumerate() {
+        for (index, closing) in closings.iter().enumerate().rev() {
             let all = by_ledger.entry(closing.fence.ledger).or_default();
             for request in closing.requests() {
                 let period = [(closing.fence.before, (index, BTreeMap::new()))];
-                match all.iter_mut().find(|series| are_alike(&series.request, &request)) {
-                    Some(series) => series.periods.extend(period),
-                    None => all.push(Series { request, periods: period.into() }),
+                match all.iter().position(|series| are_alike(&series.request, &request)) {
+                    Some(known) => all[known].periods.extend(period),
+                    None if all.len() < SERIES_LIMIT => all.push(Series { request, periods: period.into() }),
+                    None => {}
                 }
             }
         }
@@ -146,8 +176,9 @@ impl Recount {
         while reader.remaining() > 0 {
             let Some((debit, credit)) = Option::<(u64, u64)>::decode(reader)? else {
                 let (ledger, code, name) = <(u32, u16, Option<String>)>::decode(reader)?;
-                let all = self.by_ledger.get(&ledger).into_iter().flatten();
-                self.accounts.push((ledger, all.map(|series| series.line_number(name.as_deref(), code)).collect()));
+                let has_charts = self.by_ledger.get(&ledger).is_some_and(|all| all.len() > 2);
+                let name = name.filter(|_| has_charts).map(String::into_boxed_str);
+                self.accounts.push(CountedAccount { ledger, code, name, lines: SmallVec::new() });
                 continue;
             };
             let amount = u128::decode(reader)?.into();
@@ -158,11 +189,16 @@ impl Recount {
                 given => given,
             };
 
-            let account = |index| self.accounts.get(index as usize).ok_or(DecodeError::Expected("a known account"));
-            let (ledger, debit_lines) = account(debit)?;
-            let (_, credit_lines) = account(credit)?;
-            let Some(all) = self.by_ledger.get_mut(ledger) else { continue };
-            for (series, (debit, credit)) in all.iter_mut().zip(debit_lines.iter().zip(credit_lines)) {
+            let accounts = self.accounts.get_disjoint_mut([debit as usize, credit as usize]);
+            let [debit, credit] = accounts.map_err(|_| DecodeError::Expected("two known accounts"))?;
+            let Some(all) = self.by_ledger.get_mut(&debit.ledger) else { continue };
+            // Every closing is in the first series.
+            if all[0].periods.last_key_value().is_none_or(|(before, _)| posted_at.min(effective_at) >= *before) {
+                continue;
+            }
+            debit.sort_into(all);
+            credit.sort_into(all);
+            for (series, (debit, credit)) in all.iter_mut().zip(debit.lines.iter().zip(&credit.lines)) {
                 let date = if series.request.dated == DateBasis::Posted { posted_at } else { effective_at };
                 series.post(date, *debit, *credit, amount, code);
             }
@@ -242,9 +278,13 @@ mod tests {
         rows.map(|(time, what)| Change { at: at(time), txn, by: None, what }).into()
     }
 
+    fn origin() -> StreamOrigin {
+        StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() }
+    }
+
     /// The books after the history with these keys, and their recomputed closings.
     fn recounted(keys: impl IntoIterator<Item = Put>) -> (Replay, Vec<KeptClosing>) {
-        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors: Vec::new() };
+        let origin = origin();
         let mut books = Replay::new(&origin);
         for row in history() {
             books.apply(&[row]).unwrap();
@@ -289,5 +329,43 @@ mod tests {
         assert!(books.keys.keys().map(PeriodFence::of_key).eq([Some(fence(20)), Some(fence(50))]));
         assert_eq!(books.closings(), closings);
         assert_eq!(books.replace_closings(&closings), []);
+    }
+
+    /// Recounts the history for closings at the dates from 101 on, with the charts of these codes.
+    fn with_charts(codes: impl IntoIterator<Item = u16>) -> Recount {
+        let (books, _) = recounted([]);
+        let closings = (101..).zip(codes).map(|(date, code)| KeptClosing::new(fence(date), Some(chart(code))));
+        let mut recount = Recount::new(closings);
+        let mut journal = PostingJournal::opening(&origin(), &books);
+        for row in history() {
+            journal.add(&row, &books);
+        }
+        recount.add(&journal.take()).unwrap();
+        recount
+    }
+
+    #[test]
+    fn only_the_latest_charts_get_totals_and_true_totals_of_older_ones_are_not_reported() {
+        let kinds = |kept: &KeptClosing| kept.requests().iter().filter_map(|request| kept.totals(request)).count();
+        let limit = RECOMPUTED_CHARTS_LIMIT as u16;
+        let at_limit = with_charts((1..=limit).cycle().take(100)).finish();
+        assert!(at_limit.iter().all(|kept| kinds(kept) == 4));
+
+        let beyond = with_charts(1..=limit + 1).finish();
+        assert_eq!(kinds(&beyond[0]), 2);
+        assert_eq!(beyond[0].chart, Some(chart(1)));
+        assert_eq!(beyond[1..usize::from(limit)], at_limit[1..usize::from(limit)]);
+        assert!(at_limit[0].agrees_with(&beyond[0]));
+
+        let mut forged = at_limit[0].clone();
+        forged.keep(&forged.requests()[0], &BTreeMap::new());
+        assert!(!forged.agrees_with(&beyond[0]), "its totals by code are still checked");
+    }
+
+    #[test]
+    fn a_thousand_charts_cost_an_account_no_more_than_the_limit_and_one_without_postings_nothing() {
+        let recount = with_charts(1..=1_000);
+        let lines: Vec<_> = recount.accounts.iter().map(|account| account.lines.len()).collect();
+        assert_eq!(lines, [0, 0, SERIES_LIMIT, SERIES_LIMIT]);
     }
 }

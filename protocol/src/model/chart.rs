@@ -225,6 +225,21 @@ impl Decode for Chart {
     }
 }
 
+/// The chart of a closing. Its lines were compared with each other when it was set. That takes far longer than
+/// reading it, and a restore reads every closing, so decoding checks each line only on its own.
+pub(crate) struct KeptChart(pub(crate) Chart);
+
+impl Decode for KeptChart {
+    fn decode(reader: &mut Reader<'_>) -> Result<KeptChart, DecodeError> {
+        let StoredChart { version, lines, closing_code } = Decode::decode(reader)?;
+        let is_valid = version == VERSION
+            && (1..=CHART_LIMIT).contains(&lines.len())
+            && lines.iter().all(|line| line.validation_error(&[]).is_none());
+        let chart = Chart { lines, closing_code: None }.with_closing_code(closing_code).ok().filter(|_| is_valid);
+        chart.map(KeptChart).ok_or(DecodeError::Expected("a valid chart of accounts"))
+    }
+}
+
 impl Chart {
     /// A chart with 1 to [`CHART_LIMIT`] lines.
     ///

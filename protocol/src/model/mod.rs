@@ -38,6 +38,7 @@ mod tests;
 pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, LEDGERS_LIMIT, NewAccount, OPENING};
 pub use action::{Action, EncodedAction};
 pub use change::{Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind};
+pub(crate) use chart::KeptChart;
 pub use chart::{
     AccountSelector, AccountType, CHART_LIMIT, Chart, ChartError, ChartLine, LABEL_LIMIT, Pattern, UNASSIGNED,
 };

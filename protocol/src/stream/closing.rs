@@ -6,12 +6,18 @@
 use std::collections::BTreeMap;
 
 use super::report::SumsRequest;
-use crate::model::{Chart, GroupBy, Grouping, Key, LineKey, LineSums, PeriodFence, Put, Scan, Turnover, Value};
+use crate::model::{
+    Chart, GroupBy, Grouping, KeptChart, Key, LineKey, LineSums, PeriodFence, Put, Scan, Turnover, Value,
+};
 use crate::time::{Date, DateBasis};
 use crate::wire::codec::{from_slice, to_vec, wire_struct};
 
 /// The maximum number of account codes whose totals a closing keeps. With it, the largest closing fits one value.
 pub const KEPT_CODES_LIMIT: usize = 1_000;
+
+/// The number of a ledger's latest charts whose totals a restore, the check of a backup and an audit recompute. Each
+/// chart sorts all accounts and postings anew, so without a limit one ledger could multiply their time.
+pub const RECOMPUTED_CHARTS_LIMIT: usize = 16;
 
 /// The first field of a stored closing.
 const VERSION: u8 = 1;
@@ -106,9 +112,13 @@ impl KeptClosing {
         Some((self.totals(later)?, SumsRequest { since: Some(self.fence.before), balances: false, ..later.clone() }))
     }
 
-    /// Whether all its totals are those of a recomputed closing.
+    /// Whether all its totals are those of a recomputed closing. If that has left out the totals of an
+    /// [old chart](RECOMPUTED_CHARTS_LIMIT), they are not compared.
     pub fn agrees_with(&self, recomputed: &KeptClosing) -> bool {
-        self.totals.iter().zip(&recomputed.totals).all(|(own, other)| own.is_none() || own == other)
+        self.totals.iter().zip(&recomputed.totals).zip(KINDS).all(|((own, other), (by, _))| {
+            let is_left_out = by == GroupBy::Chart && recomputed.chart.is_some() && other.is_none();
+            own.is_none() || own == other || is_left_out
+        })
     }
 
     /// The scan for a ledger's first closing with this date or a later one.
@@ -143,7 +153,8 @@ impl KeptClosing {
     /// Decodes a stored closing.
     pub fn from_entry(key: &Key, value: &Value) -> Option<KeptClosing> {
         let fence = PeriodFence::of_key(key)?;
-        let (version, (chart, totals)): (u8, (_, Vec<_>)) = from_slice(value.as_bytes()).ok()?;
+        let (version, (chart, totals)): (u8, (Option<KeptChart>, Vec<_>)) = from_slice(value.as_bytes()).ok()?;
+        let chart = chart.map(|kept| kept.0);
         (version == VERSION && totals.len() == KINDS.len()).then_some(KeptClosing { fence, chart, totals })
     }
 }

@@ -1,5 +1,7 @@
 //! Recomputes the totals of closings from a journal in the scratch file, and keeps them until another period is closed.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use drachma_ledger::backup::recount::{PostingJournal, Recount};
 use drachma_ledger::backup::{LatePostings, Replay};
 use drachma_protocol::message::changes::StreamOrigin;
@@ -88,20 +90,26 @@ impl ClosingCheck {
         scratch: &mut ScratchFile,
     ) -> Result<Vec<KeptClosing>, Error> {
         let wanted = books.closings();
-        let known: Vec<_> =
-            self.last.closings.iter().filter_map(|(key, value)| KeptClosing::from_entry(key, value)).collect();
-        let identity = |kept: &KeptClosing| (kept.fence, kept.chart.clone());
-        if self.last.late == books.late && known.iter().map(identity).eq(wanted.iter().map(identity)) {
-            return Ok(known);
+        let valid = self.last.closings.iter().filter(|_| self.last.late == books.late);
+        let mut known: BTreeMap<Key, KeptClosing> =
+            valid.filter_map(|(key, value)| Some((key.clone(), KeptClosing::from_entry(key, value)?))).collect();
+
+        // One ledger's closing must not make a standby add up the postings of all the others again.
+        let is_known = |kept: &KeptClosing| known.get(&kept.fence.key()).is_some_and(|old| old.chart == kept.chart);
+        let changed: BTreeSet<u32> =
+            wanted.iter().filter(|kept| !is_known(kept)).map(|kept| kept.fence.ledger).collect();
+        let keys: Vec<Key> = wanted.iter().map(|kept| kept.fence.key()).collect();
+        if !changed.is_empty() {
+            self.flush(scratch)?;
+            let mut recount = Recount::new(wanted.into_iter().filter(|kept| changed.contains(&kept.fence.ledger)));
+            for block in &self.blocks {
+                recount.add(&scratch.read(block)?).map_err(|_| scratch.damaged())?;
+                tokio::task::yield_now().await;
+            }
+            known.extend(recount.finish().into_iter().map(|kept| (kept.fence.key(), kept)));
         }
 
-        self.flush(scratch)?;
-        let mut recount = Recount::new(wanted);
-        for block in &self.blocks {
-            recount.add(&scratch.read(block)?).map_err(|_| scratch.damaged())?;
-            tokio::task::yield_now().await;
-        }
-        let recounted = recount.finish();
+        let recounted: Vec<_> = keys.iter().filter_map(|key| known.remove(key)).collect();
         self.last = LastRecount {
             closings: recounted.iter().map(|kept| (kept.fence.key(), kept.to_value())).collect(),
             until: recounted.iter().map(|kept| kept.fence.before).max().unwrap_or_default(),

@@ -1,13 +1,13 @@
 //! Recomputes the totals that closings keep. A posting that has joined a closed period shows as a difference, too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use drachma_client::Client;
 use drachma_client::books::{Books, Code, Error, Ledger, LedgerRef, PAGE_LIMIT, Paging};
 use drachma_formats::date;
 use drachma_protocol::model::{LineKey, LineSums};
-use drachma_protocol::stream::closing::KeptClosing;
+use drachma_protocol::stream::closing::{KeptClosing, RECOMPUTED_CHARTS_LIMIT};
 use drachma_protocol::stream::report::SumsRequest;
 use drachma_protocol::time::Date;
 
@@ -16,6 +16,8 @@ use super::{RESPONSE_TIMEOUT, SETTLE_TIMEOUT};
 
 /// How long one kind of totals of one closing may take. It may read all postings.
 const SUMS_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The number of a ledger's latest closings that are recomputed. Each takes several calls to every group.
+const CLOSINGS_LIMIT: usize = 1_000;
 
 /// Checks the closings of all ledgers, unless the replicas that would add up their postings are known to be wrong.
 pub(super) async fn check(client: &Client, report: &mut AuditReport) {
@@ -83,17 +85,13 @@ async fn check_ledger(source: &impl ClosingSource, ledger: &Ledger, report: &mut
 async fn first_difference(source: &impl ClosingSource, ledger: u32) -> Result<Option<String>, Error> {
     // Read first, so that a closing that finishes meanwhile does not look lost.
     let closed = source.closed_before(ledger).await?;
+    let dates = match latest_closings(source, ledger, closed).await {
+        Err(error) if error.code() == Some(Code::ReportFailed) => return Ok(Some(error.to_string())),
+        found => found?,
+    };
     let mut verified: Option<KeptClosing> = None;
-    loop {
-        let since = verified.as_ref().map_or(Date(0), KeptClosing::next_date);
-        let closing = match source.kept_closing(ledger, since).await {
-            Err(error) if error.code() == Some(Code::ReportFailed) => return Ok(Some(error.to_string())),
-            found => found?,
-        };
-        let Some(closing) = closing else {
-            let is_lost = closed > verified.map(|verified| verified.fence.before);
-            return Ok(is_lost.then(|| "its last closing lacks its chart and totals".to_owned()));
-        };
+    for date in dates {
+        let Some(closing) = source.kept_closing(ledger, date).await? else { break };
         for request in closing.requests() {
             let Some(kept) = closing.totals(&request) else { continue };
             if kept != recompute(source, request, verified.as_ref()).await? {
@@ -106,6 +104,31 @@ async fn first_difference(source: &impl ClosingSource, ledger: u32) -> Result<Op
         }
         verified = Some(closing);
     }
+    let is_lost = closed > verified.map(|verified| verified.fence.before);
+    Ok(is_lost.then(|| "its last closing lacks its chart and totals".to_owned()))
+}
+
+/// Reads a ledger's closings, and returns the dates of those to recompute, so that no ledger can multiply the audit's
+/// time. Totals count from the ledger's beginning, so these still show a posting that has joined an older period.
+async fn latest_closings(source: &impl ClosingSource, ledger: u32, closed: Option<Date>) -> Result<Vec<Date>, Error> {
+    // Each date with the number of times that the chart had changed by then.
+    let mut latest = VecDeque::new();
+    let mut changes = 0;
+    let mut last: Option<KeptClosing> = None;
+    while let Some(closing) = source.kept_closing(ledger, last.as_ref().map_or(Date(0), KeptClosing::next_date)).await?
+    {
+        changes += usize::from(last.is_some_and(|last| last.chart != closing.chart));
+        latest.push_back((closing.fence.before, changes));
+        while latest.len() > CLOSINGS_LIMIT || latest[0].1 + RECOMPUTED_CHARTS_LIMIT <= changes {
+            latest.pop_front();
+        }
+        // The ledger may be closed further faster than this loop reads.
+        if Some(closing.fence.before) >= closed {
+            break;
+        }
+        last = Some(closing);
+    }
+    Ok(latest.into_iter().map(|(date, _)| date).collect())
 }
 
 /// Continues from the totals of a verified closing if it can, so that not every closing reads the whole history.
@@ -124,7 +147,7 @@ async fn recompute(
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::{PeriodFence, Turnover};
+    use drachma_protocol::model::{AccountSelector, AccountType, Chart, ChartLine, PeriodFence, Turnover};
 
     use super::*;
 
@@ -168,6 +191,34 @@ mod tests {
             let mut report = AuditReport::default();
             check_ledger(&stored, &Ledger { name: None, number: 978, scale: 2 }, &mut report).await.unwrap();
             assert_eq!(report.verdict, verdict, "{:?}", stored.0);
+        }
+    }
+
+    /// A ledger with a closing at every date, and a new chart after this many.
+    struct Endless(u64);
+
+    impl ClosingSource for Endless {
+        async fn closed_before(&self, _: u32) -> Result<Option<Date>, Error> {
+            unreachable!()
+        }
+
+        async fn kept_closing(&self, ledger: u32, since: Date) -> Result<Option<KeptClosing>, Error> {
+            let selector = AccountSelector { pattern: None, code: Some((since.0 / self.0) as u16) };
+            let chart = Chart::new(vec![ChartLine { label: "Cash".to_owned(), kind: AccountType::Asset, selector }]);
+            Ok(Some(KeptClosing::new(PeriodFence { ledger, before: since }, chart.ok())))
+        }
+
+        async fn sums(&self, _: &SumsRequest) -> Result<BTreeMap<LineKey, LineSums>, Error> {
+            unreachable!()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_audit_recomputes_the_latest_thousand_closings_or_sixteen_charts() {
+        for (period, closed, first) in [(9_999, 999, 0), (9_999, 1_000, 1), (10, 159, 0), (10, 160, 10), (1, 500, 485)]
+        {
+            let dates = latest_closings(&Endless(period), 978, Some(Date(closed))).await.unwrap();
+            assert_eq!(dates, (first..=closed).map(Date).collect::<Vec<_>>());
         }
     }
 }
