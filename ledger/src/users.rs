@@ -86,6 +86,11 @@ impl Users {
         number
     }
 
+    /// The number of a user who has one.
+    pub(crate) fn find(&self, user: &UserName) -> Option<UserNumber> {
+        self.numbers.get(user).copied()
+    }
+
     pub(crate) fn author(&mut self, grant: Grant) -> Author {
         Author { number: self.number(grant.user()), grant }
     }

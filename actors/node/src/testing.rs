@@ -513,6 +513,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         capacity: nothing.into(),
         used: nothing.into(),
         holds: Box::default(),
+        ledgers: Box::default(),
         announced: Some(Slot(5_010)),
         read_only: false,
         start: Slot(0),

@@ -204,6 +204,7 @@ impl Replica {
             capacity: ledger.view().capacity().into(),
             used: ledger.view().used().into(),
             holds: ledger.view().holds_status().into(),
+            ledgers: ledger.view().ledgers_status().into(),
             announced: self.common.leader.map(|leader| leader.chosen),
             claims: self.rollback.claims().clone().into(),
             lineage: ledger.lineage().clone().into(),

@@ -176,7 +176,8 @@ impl PeriodMachine for ClosingRequester {
                 refused(Code::Invalid, "the group or your share is full: raise [limits] key_bytes")
             }
             PeriodAnswer::Transacted(Status::Rejected(Reason::AccountsLimit)) => {
-                refused(Code::Invalid, format!("at most {LEDGERS_LIMIT} ledgers can have closed periods"))
+                let limit = format!("at most {LEDGERS_LIMIT} ledgers can have closed periods");
+                refused(Code::Invalid, format!("{limit}; for the last eighth, use a user with a list of `ledgers`"))
             }
             PeriodAnswer::Transacted(status) => Break(Err(status.into())),
             PeriodAnswer::Scanned(_) | PeriodAnswer::Sums(_) => Break(Err(UNKNOWN)),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::model::{LEDGERS_LIMIT, PeriodFence, Reason, Transfer};
+use drachma_protocol::model::{Grant, LEDGERS_LIMIT, PeriodFence, Reason, Transfer};
 use drachma_protocol::time::Date;
 
 use crate::digest::DigestSum;
@@ -32,8 +32,18 @@ impl Fences {
 
     /// Whether a closing of this ledger may be accepted. An accepted one cannot be taken back, so its fence is never
     /// refused, and closings that are accepted at the same time may exceed the limit.
-    pub(crate) fn has_capacity_for(&self, ledger: u32) -> bool {
-        self.0.len() < LEDGERS_LIMIT || self.0.contains_key(&ledger)
+    ///
+    /// The last eighth is kept for users whose rights list their ledgers, because only the others can close
+    /// thousands. `by` is `None` for a request that has passed this check before it waited.
+    pub(crate) fn has_capacity_for(&self, ledger: u32, by: Option<&Grant>) -> bool {
+        let is_unbounded = by.is_some_and(|by| by.user().is_some() && by.ledgers().is_none());
+        let limit = if is_unbounded { LEDGERS_LIMIT / 8 * 7 } else { LEDGERS_LIMIT };
+        self.0.len() < limit || self.0.contains_key(&ledger)
+    }
+
+    /// The number of ledgers that have a fence.
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
     }
 
     /// Raises the fence of a ledger, unless it is that high already.

@@ -1,8 +1,9 @@
-//! Enforces the limits of a group's accounts, open holds and keys, and each user's [share](drachma_protocol::share) of
-//! them.
+//! Enforces the limits of a group's accounts, ledgers, open holds and keys, and each user's
+//! [share](drachma_protocol::share) of them.
 //!
-//! A key counts for the user who wrote it last, a hold for the user who began it, and an account for the managers of
-//! its ledger. Holds are counted by their sides, so no move of shards or accounts changes the cluster's sum.
+//! A key counts for the user who wrote it last, a hold for the user who began it, an account for the managers of its
+//! ledger, and a ledger for the user who created its first account.
+//! Holds are counted by their sides, so no move of shards or accounts changes the cluster's sum.
 //!
 //! - Only replicated state decides, so every replica rejects the same transactions.
 //! - A prepared transaction counts from its vote on.
@@ -11,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::model::{Grant, Reason, Rejection, Transaction};
+use drachma_protocol::model::{Grant, LEDGERS_LIMIT, Reason, Rejection, Transaction};
 use drachma_protocol::planted::planted;
 use drachma_protocol::share::Pool;
 
@@ -22,6 +23,8 @@ use crate::shards::scope::ShardScope;
 use crate::shards::{accounts, keys};
 use crate::state::LedgerState;
 use crate::users::UserNumber;
+
+const FULL: OperationError = OperationError::Rejected(Rejection::new(Reason::AccountsLimit));
 
 /// The fast path: whether `more` would fit even if one user owned everything in use. If so, no owner needs to be looked
 /// up.
@@ -99,15 +102,27 @@ fn holds_fit(state: &LedgerState, scope: ShardScope<'_>, transaction: &Transacti
     planted!(Bug::OwnMemoryRejects => fits && state.history.backlog_limit > 0, else fits)
 }
 
+/// Checks that a user has capacity for those of `ledgers` that are new to the group. Nothing ever frees such a place.
+fn check_ledgers(state: &LedgerState, ledgers: &[u32], by: Option<&Grant>) -> Result<(), OperationError> {
+    let more = state.shards.new_ledgers(ledgers.iter().copied()).len();
+    let used = state.shards.ledger_count();
+    if more == 0 || fits_any_share(LEDGERS_LIMIT, used, more) {
+        return Ok(());
+    }
+    if used + more > LEDGERS_LIMIT {
+        return Err(FULL);
+    }
+    let user = by.ok_or(OperationError::Busy)?.user();
+    let own = user.map(|user| state.users.find(user).map_or(0, |number| state.shards.ledger_count_of(number)));
+    if (Pool { limit: LEDGERS_LIMIT, used, own }).admits_stored(more) { Ok(()) } else { Err(FULL) }
+}
+
 /// Checks that a user has capacity for a new account in each of `ledgers`.
 ///
 /// The queue does not store rights, so `by` is `None` for a transaction that has waited. If the rights matter, it must
 /// be retried.
 pub(super) fn check_accounts(state: &LedgerState, ledgers: &[u32], by: Option<&Grant>) -> Result<(), OperationError> {
-    const FULL: OperationError = OperationError::Rejected(Rejection::new(Reason::AccountsLimit));
-    if !state.shards.has_capacity_for(ledgers.iter().copied()) {
-        return Err(FULL);
-    }
+    check_ledgers(state, ledgers, by)?;
     let stored = accounts::by_ledger(&state.shards);
     let claimed = &state.commits.claims.accounts;
     let limit = state.capacity.accounts as usize;

@@ -355,7 +355,7 @@ impl LedgerState {
         let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
         let growth = transaction.map_or(0, |transaction| key_growth(scope, transaction, &evaluation));
         for ledger in &ledgers {
-            self.shards.add_ledger(*ledger);
+            self.shards.add_ledger_of(*ledger, held.by);
         }
         held.claim = CapacityClaim { key_bytes: u32::try_from(growth).unwrap_or(u32::MAX), accounts: ledgers };
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});

@@ -176,6 +176,7 @@ fn keys_with_empty_appends(transaction: &Transaction) -> BTreeSet<&Key> {
 
 /// Creates an account whose id is [`NotFound`](AccountLookup::NotFound).
 pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&Label>, stamp: Stamp) {
+    state.shards.add_ledger_of(new.ledger, stamp.by);
     state.shards.create(new.into(), state.clock.applied);
     state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
 }

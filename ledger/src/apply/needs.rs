@@ -349,7 +349,8 @@ impl<'a> LockSetBuilder<'a> {
     fn update(&mut self, update: &Update) -> Result<(), OperationError> {
         let fences = &self.state.admission.fences;
         let fence = fences.of(update.ledger);
-        if update.setting == Some(LedgerSetting::Closing) && !fences.has_capacity_for(update.ledger) {
+        if update.setting == Some(LedgerSetting::Closing) && !fences.has_capacity_for(update.ledger, self.scope.viewer)
+        {
             return Err(rejected_by(Reason::AccountsLimit, update.account));
         }
         let (ledger, flags, effect) = if let Some((new, effect)) = self.created.get_mut(&update.account) {

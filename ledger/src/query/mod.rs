@@ -32,7 +32,7 @@ mod updates;
 
 use drachma_protocol::ids::Ballot;
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::memory::{HoldsStatus, is_near_limit};
+use drachma_protocol::message::memory::{HoldsStatus, LedgersStatus, is_near_limit};
 use drachma_protocol::message::moves::{CopyProgress, Departure};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::map::ShardMap;
@@ -76,6 +76,14 @@ impl<'a> LedgerView<'a> {
         let ledger =
             (limit > 0 && is_near_limit(open, limit)).then(|| reserve::busiest_ledger(&self.state.shards)).flatten();
         HoldsStatus { open, limit, ledger }
+    }
+
+    /// The group's ledgers, for operators.
+    pub fn ledgers_status(self) -> LedgersStatus {
+        LedgersStatus {
+            with_accounts: self.state.shards.ledger_count() as u64,
+            with_closings: self.state.admission.fences.count() as u64,
+        }
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group

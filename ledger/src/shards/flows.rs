@@ -9,6 +9,7 @@ use drachma_protocol::wire::codec::wire_struct;
 use super::Shards;
 use crate::digest::DigestSum;
 use crate::section::{InvalidRow, SectionRow};
+use crate::users::UserNumber;
 
 /// The amounts sent and received in one ledger, and the resulting difference in the accounts; all modulo 2^128.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,8 +20,10 @@ pub(crate) struct Flow {
     pub(super) received: u128,
     /// Debits posted less credits posted.
     pub(super) difference: u128,
+    /// The user who has created the ledger's first account here; none if that came with a move or a restore.
+    by: UserNumber,
 }
-wire_struct!(Flow { sent, received, difference });
+wire_struct!(Flow { sent, received, difference; by });
 
 impl Flow {
     /// Asserts that the accounts' balances match the amounts sent and received.
@@ -31,16 +34,39 @@ impl Flow {
 
 impl SectionRow for (u32, Flow) {
     fn digest(&self, sum: &mut DigestSum) {
-        let (ledger, Flow { sent, received, difference }) = self;
+        let (ledger, Flow { sent, received, difference, by }) = self;
         sum.row(b'f', &[ledger, sent, received, difference]);
+        if let Some(user) = by.owner() {
+            sum.row(b'l', &[ledger, user]);
+        }
     }
 }
 
 impl Shards {
     /// Whether these ledgers can be added without exceeding the limit on ledgers.
     pub(crate) fn has_capacity_for(&self, ledgers: impl IntoIterator<Item = u32>) -> bool {
-        let new: BTreeSet<u32> = ledgers.into_iter().filter(|ledger| !self.flows.contains_key(ledger)).collect();
+        let new = self.new_ledgers(ledgers);
         new.is_empty() || self.flows.len() + new.len() <= LEDGERS_LIMIT
+    }
+
+    /// Those of these ledgers in which the group has never had an account.
+    pub(crate) fn new_ledgers(&self, ledgers: impl IntoIterator<Item = u32>) -> BTreeSet<u32> {
+        ledgers.into_iter().filter(|ledger| !self.flows.contains_key(ledger)).collect()
+    }
+
+    /// The number of ledgers in which the group has ever had an account.
+    pub(crate) fn ledger_count(&self) -> usize {
+        self.flows.len()
+    }
+
+    /// The number of those that count towards a user's share. It examines all.
+    pub(crate) fn ledger_count_of(&self, user: UserNumber) -> usize {
+        self.flows.values().filter(|flow| flow.by == user).count()
+    }
+
+    /// As [`Shards::add_ledger`], and a new ledger counts towards a user's share.
+    pub(crate) fn add_ledger_of(&mut self, ledger: u32, by: UserNumber) {
+        self.flows.entry(ledger).or_insert(Flow { by, ..Flow::default() });
     }
 
     /// Counts a ledger towards [`LEDGERS_LIMIT`], permanently.

@@ -110,6 +110,28 @@ fn the_limit_on_ledgers_refuses_a_new_closing_but_never_stops_an_accepted_one() 
 }
 
 #[test]
+fn a_manager_of_all_ledgers_leaves_an_eighth_of_the_closed_ledgers_to_tenants() {
+    let manager = |ledgers| Grant::new("clerk".parse().unwrap(), &[UserRole::Manager], ledgers, None).unwrap();
+    let request = ClosingRequest { by: "clerk".parse().ok(), ..before(50) };
+    let with_fences = |count| {
+        let mut fixture = with_ledger();
+        let fence = |ledger| Command::Fence(PeriodFence { ledger, before: Date(1) });
+        fixture.run((1_000..).take(count).map(fence).collect::<Vec<_>>());
+        fixture
+    };
+    let first = request.transaction(TransferId(2));
+    let mut below = with_fences(14_335);
+    assert_eq!(below.transact_as(&manager(None), &first), COMMITTED);
+    below.run([Command::Fence(PeriodFence { ledger: 999, before: Date(1) })]);
+    assert_eq!(below.transact_as(&manager(None), &first), COMMITTED, "a retry");
+
+    let mut full = with_fences(14_336);
+    assert_eq!(full.ledger.view().ledgers_status().with_closings, 14_336);
+    assert_eq!(full.transact_as(&manager(None), &first), rejected(Reason::AccountsLimit));
+    assert_eq!(full.transact_as(&manager(Some(vec![978])), &request.transaction(TransferId(3))), COMMITTED);
+}
+
+#[test]
 fn a_closing_continues_the_last_one_unless_the_present_is_nearer() {
     let mut fixture = with_ledger();
     for date in [10, 20] {

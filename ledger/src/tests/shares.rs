@@ -231,3 +231,40 @@ fn nothing_rides_into_a_full_group_on_a_release_or_a_freeze() {
     assert!(update(1, Freeze::No, "fraud").takes_memory());
     assert!(update(1, Freeze::All, &"x".repeat(5_000)).takes_memory());
 }
+
+#[test]
+fn a_user_of_all_ledgers_leaves_ledgers_for_others_also_by_aborted_transactions_and_after_a_restart() {
+    let manager = |name: &str| Grant::new(name.parse().unwrap(), &[UserRole::Manager], None, None).unwrap();
+    let greedy = manager("greedy");
+    // The first accounts of new ledgers.
+    let opening = |ledgers: RangeInclusive<u32>| {
+        let mut transaction = Transaction::new(TransferId((*ledgers.start()).into()), Vec::new(), Vec::new());
+        for ledger in ledgers {
+            let name = account_name(1, ledger);
+            transaction.operations.push(Operation::Create(NewAccount::new(name.account(ledger), ledger)));
+            transaction.labels.push(Label::Account { ledger, name });
+        }
+        transaction.labels.sort();
+        transaction
+    };
+    let (mut fixture, _) = pair();
+    for first in (1..=13).map(|thousand| thousand * 1_000) {
+        assert_eq!(send(&mut fixture, &greedy, &opening(first..=first + 999)).result, COMMITTED);
+    }
+    let mut aborted = opening(14_000..=14_999);
+    aborted.operations.insert(0, pay(11, 12, 1));
+    let cross_txn = CrossGroupTxn::new(aborted, 1);
+    assert_eq!(voted(&fixture.run_one(sent_by(&greedy, cross_txn.prepare()))).0, VoteKind::Yes);
+    fixture.run_one(cross_txn.resolve(Verdict::Abort, Vec::new()));
+    let last = opening(15_000..=15_459);
+    assert_eq!(send(&mut fixture, &greedy, &last).result, COMMITTED);
+    fixture.ledger = reloaded(&mut fixture);
+
+    assert_eq!(fixture.ledger.view().ledgers_status().with_accounts, 14_460);
+    assert_eq!(send(&mut fixture, &greedy, &opening(20_000..=20_000)).result, rejected(Reason::AccountsLimit));
+    assert_eq!(send(&mut fixture, &greedy, &last).result, COMMITTED, "a retry");
+    assert_eq!(send(&mut fixture, &greedy, &opening(14_000..=14_000)).result, COMMITTED, "the ledger is not new");
+    assert_eq!(send(&mut fixture, &manager("honest"), &opening(21_000..=21_499)).result, COMMITTED);
+    let honest = tenant("tenant", 30_000);
+    assert_eq!(send(&mut fixture, &honest.grant, &opening(30_000..=30_001)).result, COMMITTED);
+}

@@ -60,6 +60,15 @@ pub struct HoldsStatus {
     pub ledger: Option<u32>,
 }
 
+/// The numbers of a group's ledgers that count towards [`LEDGERS_LIMIT`](crate::model::LEDGERS_LIMIT). They never fall.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct LedgersStatus {
+    /// Those in which it has ever had an account.
+    pub with_accounts: u64,
+    /// Those with closed periods, in the whole cluster.
+    pub with_closings: u64,
+}
+
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MemoryStatus {
     /// Its budget in bytes.

@@ -19,7 +19,7 @@ use crate::message::members::{
     ClaimsCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FinalizeUpgradeCall, FinalizeUpgradeDone,
     FollowerStatus, MembersCall, MembersDone,
 };
-use crate::message::memory::{HoldsStatus, MemoryStatus};
+use crate::message::memory::{HoldsStatus, LedgersStatus, MemoryStatus};
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -442,6 +442,8 @@ pub struct ReplicaStatus {
     /// Proves its applied entries, up to the last write, to an old copy of its data directory.
     #[serde(default)]
     pub proof: Option<Box<MarkProof>>,
+    #[serde(default)]
+    pub ledgers: Box<LedgersStatus>,
 }
 
 /// A replica's disk space, and the work on its history.

@@ -48,7 +48,7 @@ use drachma_protocol::message::members::{
     ClaimsCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, CopyProgress, FinalizeUpgradeCall,
     FinalizeUpgradeDone, FinalizeUpgradeResult, FollowerStatus, MembersCall, MembersDone, MembersResult,
 };
-use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, Pressure};
+use drachma_protocol::message::memory::{HoldsStatus, LedgersStatus, MemoryStatus, Pressure};
 use drachma_protocol::message::moves::{
     AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyProgress as MoveProgress, CopyState, Destination,
     Handover, HistoryCursor, HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOffer, MoveOrder,
@@ -278,7 +278,7 @@ fn every_definition_matches_the_code() {
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
         MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage, AccountLocation, HistoryStatus,
         FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ErasureStatus, RetentionStatus, HoldsStatus, MemoryStatus, ProblemsPage, Problem,
+        ErasureStatus, RetentionStatus, HoldsStatus, LedgersStatus, MemoryStatus, ProblemsPage, Problem,
         CopyProgress, DamageStatus, Hole, ClaimsCall, FinalizeUpgradeCall, FinalizeUpgradeDone,
     );
     choices!(definitions, checked, owned, KINDS:

@@ -35,6 +35,7 @@ fn status(state: MemberState) -> ReplicaStatus {
         capacity: nothing.into(),
         used: nothing.into(),
         holds: Box::default(),
+        ledgers: Box::default(),
         announced: Some(end),
         witness: state == WITNESS,
         start: Slot(0),

@@ -10,8 +10,9 @@ use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::DeadNode;
-use drachma_protocol::message::memory::{HoldsStatus, MemoryStatus, is_near_limit};
+use drachma_protocol::message::memory::{HoldsStatus, LedgersStatus, MemoryStatus, is_near_limit};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
+use drachma_protocol::model::LEDGERS_LIMIT;
 use drachma_protocol::model::UserName;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
@@ -377,7 +378,12 @@ fn near_limits(replica: &ReplicaStatus, own: Capacity) -> Option<String> {
         let (limit, when) = limits.into_iter().find(|(limit, _)| *limit > 0 && is_near_limit(used, *limit))?;
         Some(format!("{}% of [limits] {name}{when}", u128::from(used) * 100 / u128::from(limit)))
     };
-    let texts: Vec<String> = parts.into_iter().filter_map(text).collect();
+    let LedgersStatus { with_accounts, with_closings } = *replica.ledgers;
+    let ledgers = [(with_accounts, "accounts"), (with_closings, "closed periods")]
+        .into_iter()
+        .filter(|(used, _)| is_near_limit(*used, LEDGERS_LIMIT as u64))
+        .map(|(used, what)| format!("{used} of {LEDGERS_LIMIT} ledgers with {what} (a fixed limit)"));
+    let texts: Vec<String> = parts.into_iter().filter_map(text).chain(ledgers).collect();
     (!texts.is_empty()).then(|| list(&texts))
 }
 

@@ -83,6 +83,9 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
+    assert_eq!(found(|_, _, replica| replica.ledgers.with_accounts = 13_107), "");
+    assert_eq!(found(|_, _, replica| replica.ledgers.with_accounts = 13_108), "near_limit");
+    assert_eq!(found(|_, _, replica| replica.ledgers.with_closings = 13_108), "near_limit");
     assert_eq!(found(|_, _, replica| replica.holds.open = 8), "", "0 means no limit");
     assert_eq!(found(|_, _, replica| (replica.holds.open, replica.holds.limit) = (8, 10)), "near_limit");
     assert_eq!(found(|health, _, _| health.memory = Some(memory(799, 1_000, false))), "");
