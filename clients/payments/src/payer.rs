@@ -290,6 +290,9 @@ impl Attempt {
                     None => phase_without_decision(status).map(Next::Wait),
                 };
             }
+            (Phase::Sent(_), answer @ Ok(DriverResponse::Record(RecordReply::Found(..)))) => {
+                return self.advance(call, Phase::ExistingRecord(None), answer);
+            }
             (Phase::ExistingRecord(refusal), Ok(DriverResponse::Record(reply))) => match reply {
                 RecordReply::Found(record, _) => {
                     let stored = Box::new(VerifiedRecord::from(*record));

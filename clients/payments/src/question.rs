@@ -37,7 +37,8 @@ pub enum DriverRequest<'a> {
     Holds(Vec<TxnId>),
     /// Read the [`title`](crate::title) of each of these transactions that has one.
     Titles(Vec<TxnId>),
-    /// Send a transaction. Report a denial as `Unknown` if an earlier copy went unanswered: it may commit.
+    /// Send a transaction. Report a denial as `Unknown` if an earlier copy went unanswered: it may commit. A driver
+    /// that cannot get it into the log may answer with the record of its name, if that exists.
     Transact(&'a Transaction),
     /// Back off, because another transaction has won a race.
     Pause,

@@ -63,6 +63,15 @@ fn a_payment_asks_once_for_each_ledger_and_sends_one_transaction() {
 }
 
 #[test]
+fn a_retry_that_a_full_group_refuses_ends_with_the_record_of_its_name() {
+    let retry = |legs| payer("p", pay(legs), [euros()]);
+    let first = stored(&sending(&retry("alice bob 20.00")));
+    assert!(end(retry("alice bob 20.00"), found(&first)).unwrap().replayed);
+    assert!(matches!(end(retry("alice bob 21.00"), found(&first)), Err(Error::Conflict(_))));
+    assert_eq!(end(retry("alice bob 20.00"), DriverResponse::Record(RecordReply::Absent)), Err(UNKNOWN));
+}
+
+#[test]
 fn a_missing_ledger_or_original_payment_is_refused() {
     let mut missing = payer("p", everything(), [euros()]);
     let refused = missing.on_answer(Err(Error::refused(Code::NoSuchLedger, ""))).unwrap();

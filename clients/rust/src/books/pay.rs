@@ -23,6 +23,10 @@ use crate::{Status, TransactionAnswer, single, transaction};
 const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 /// How long a denied call waits for the user's rights, to explain the denial.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A transaction that stays unknown after this many attempts is probably being refused, rather than slow.
+const REFUSED_ATTEMPTS: u32 = 3;
+/// How long such a call may overrun its deadline, to read the record of its name.
+const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
@@ -50,9 +54,15 @@ impl<'a> Driver<'a> {
                 let recording = client.record_start(Invocation::Transact(transaction), Level::Linearizable);
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
                 recording.end_transaction(&done);
-                let TransactionAnswer { status, replayed, decision, .. } = done;
+                let TransactionAnswer { status, replayed, decision, attempts, .. } = done;
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
+                }
+                if status == Status::Unknown
+                    && attempts >= REFUSED_ATTEMPTS
+                    && let Some(record) = Box::pin(self.earlier_record(transaction)).await
+                {
+                    return Ok(DriverResponse::Record(record));
                 }
                 DriverResponse::Transacted { status, replayed, decision }
             }
@@ -82,6 +92,15 @@ impl<'a> Driver<'a> {
                 DriverResponse::Paused(random() as u32)
             }
         })
+    }
+
+    /// The record of a transaction's name, if it has one. A full group keeps even a retry out of its log, but still
+    /// serves reads.
+    async fn earlier_record(&mut self, transaction: &Transaction) -> Option<RecordReply> {
+        self.conflict_permit = Some(self.books.conflicts.try_acquire().ok()?);
+        let txn = self.books.txn(transaction.name()?);
+        let mut replies = self.books.client.records(&[txn], Some(LAST_READ_TIMEOUT)).await.ok()?;
+        replies.pop().filter(|reply| matches!(reply, RecordReply::Found(..)))
     }
 
     async fn record(&self, name: &TxnName) -> Result<DriverResponse, Error> {
