@@ -5,6 +5,7 @@
 //! checks the totals of its closings. [`restore`](crate::restore) builds groups from one.
 
 pub mod chain;
+mod chart_index;
 mod keys;
 pub mod recount;
 mod replay;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::Replay;
+use super::chart_index::ChartIndex;
 use smallvec::SmallVec;
 
 use drachma_protocol::message::changes::StreamOrigin;
@@ -112,6 +113,7 @@ impl CountedAccount {
 /// One kind of totals, for all closings that group alike. A posting is added once, however many closings follow it.
 struct Series {
     request: SumsRequest,
+    chart: ChartIndex,
     /// By closing date: the closing's index, and the sums since the previous date by the number of their line.
     periods: BTreeMap<Date, (usize, BTreeMap<u16, LineSums>)>,
 }
@@ -119,10 +121,10 @@ struct Series {
 impl Series {
     /// An account's line as a number, which takes far less memory than its key.
     fn line_number(&self, name: Option<&str>, code: u16) -> u16 {
-        match self.request.grouping.line_of(name, code) {
-            Some(LineKey::Code(code)) => code,
-            Some(LineKey::Chart(index)) => index.into(),
-            _ => u16::MAX,
+        if self.request.grouping.by == GroupBy::Code {
+            code
+        } else {
+            self.chart.line_of(name, code).map_or(u16::MAX, |line| line as u16)
         }
     }
 
@@ -158,7 +160,10 @@ impl Recount {
                 let period = [(closing.fence.before, (index, BTreeMap::new()))];
                 match all.iter().position(|series| are_alike(&series.request, &request)) {
                     Some(known) => all[known].periods.extend(period),
-                    None if all.len() < SERIES_LIMIT => all.push(Series { request, periods: period.into() }),
+                    None if all.len() < SERIES_LIMIT => {
+                        let chart = ChartIndex::new(&request.grouping.chart);
+                        all.push(Series { request, chart, periods: period.into() });
+                    }
                     None => {}
                 }
             }
