@@ -2,8 +2,8 @@
 //! [share](drachma_protocol::share) of them.
 //!
 //! A key counts for the user who wrote it last, a hold for the user who began it, an account for the managers of its
-//! ledger, and a ledger for the user who created its first account.
-//! Holds are counted by their sides, so no move of shards or accounts changes the cluster's sum.
+//! ledger, and a ledger for the user who created its first account. Holds are counted by their sides, so no move of
+//! shards or accounts changes the cluster's sum.
 //!
 //! - Only replicated state decides, so every replica rejects the same transactions.
 //! - A prepared transaction counts from its vote on.

@@ -6,7 +6,7 @@ use std::ops::{Deref, DerefMut};
 
 use drachma_protocol::model::{Key, Value, checksum};
 
-/// A map of keys. Changing it other than by [`BookedKeys::set`] discards the digest, so that is never out of date.
+/// A map of keys. Changing it through `DerefMut` discards the digest, so that is never out of date.
 #[derive(Clone, Default)]
 pub struct BookedKeys {
     values: BTreeMap<Key, Value>,
