@@ -254,6 +254,7 @@ fn heartbeat(ballot: Ballot) -> PaxosMessage {
         acknowledged,
         chosen_on_all_disks: Slot(0),
         may_skip_full_disks: false,
+        standing: Default::default(),
     })
 }
 

@@ -529,6 +529,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         is_restoring: false,
         retention: Box::default(),
         proof: None,
+        is_accepting: true,
+        is_counted: true,
     };
     (leader, replica)
 }

@@ -18,7 +18,7 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Capacity, Command};
-use drachma_protocol::message::operator::LeaderPhase;
+use drachma_protocol::message::operator::{LeaderPhase, ReplicaStatus};
 use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Grant, Member};
 use drachma_protocol::placement::cluster::GroupFact;
@@ -125,7 +125,7 @@ impl TestGroup {
     }
 
     /// A new group whose last members are witnesses.
-    fn with_witnesses(count: u16, witnesses: u16) -> TestGroup {
+    pub(super) fn with_witnesses(count: u16, witnesses: u16) -> TestGroup {
         let mut group = TestGroup {
             nodes: BTreeMap::new(),
             founders: (1..=count).map(NodeId).collect(),
@@ -299,6 +299,11 @@ impl TestGroup {
     /// The phase of the node's leader role.
     pub(crate) fn phase(&self, node: NodeId) -> LeaderPhase {
         self.nodes[&node].leader.status().phase
+    }
+
+    /// What the node's replica reports to operators.
+    pub(crate) fn status(&self, node: NodeId) -> ReplicaStatus {
+        self.nodes[&node].replica.status()
     }
 
     /// The applied length of the node.

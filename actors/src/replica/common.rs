@@ -8,7 +8,7 @@ use drachma_protocol::log::proof::ProofKey;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{RefusalReason, Refused, Response};
-use drachma_protocol::message::paxos::FetchChosen;
+use drachma_protocol::message::paxos::{FetchChosen, Standing};
 use drachma_protocol::model::Members;
 use drachma_protocol::time::{Date, Span, Time};
 
@@ -68,12 +68,13 @@ pub(super) struct Common {
     pub(super) hint: Follow,
 }
 
-/// The sender of the last heartbeat, and the chosen length in it.
+/// The sender of the last heartbeat, and what it said.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HeardLeader {
     pub(super) node: NodeId,
     pub(super) ballot: Ballot,
     pub(super) chosen: Slot,
+    pub(super) standing: Standing,
 }
 
 /// Everything that a handler may use besides the fields of its part.

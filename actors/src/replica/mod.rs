@@ -52,7 +52,9 @@ use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::Measurement;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
-use drachma_protocol::message::paxos::{ChosenEntries, FetchChosen, Heartbeat, HeartbeatAck, Prepare, SnapshotPiece};
+use drachma_protocol::message::paxos::{
+    ChosenEntries, FetchChosen, Heartbeat, HeartbeatAck, Prepare, SnapshotPiece, Standing,
+};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::Grant;
 use drachma_protocol::planted::planted;
@@ -186,6 +188,9 @@ impl Replica {
         let acceptor = &self.acceptor;
         let ledger = self.ledger();
         let witness = self.common.is_witness();
+        let standing = self.common.leader.map_or(Standing::Pending, |leader| leader.standing);
+        let is_behind = self.common.leader.is_some_and(|leader| acceptor.log().length() < leader.chosen);
+        let needs_snapshot = is_behind && self.snapshots.is_downloading();
         ReplicaStatus {
             promise: acceptor.promise(),
             accepted: acceptor.accepted(),
@@ -194,7 +199,7 @@ impl Replica {
             applied: ledger.applied(),
             maybe_truncated: acceptor.is_maybe_truncated(),
             // This data directory is not admitted to the group.
-            foreign: self.common.me.is_none() && !witness,
+            foreign: if witness { standing == Standing::NotVoter } else { self.common.me.is_none() },
             witness,
             start: acceptor.disk_start(),
             read_only: ledger
@@ -217,6 +222,8 @@ impl Replica {
             is_restoring: self.is_restoring(),
             retention: operator::retention(ledger, self.snapshots.retained_since()).into(),
             proof: self.proof().map(Box::new),
+            is_accepting: acceptor.is_synchronised(acceptor.promise()) && !needs_snapshot,
+            is_counted: standing == Standing::Voter,
         }
     }
 
@@ -330,7 +337,9 @@ impl Replica {
         if planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise()) {
             return acceptor.refuse(node, ballot, last_leader, &mut common.with(effects));
         }
-        common.leader = Some(HeardLeader { node, ballot, chosen });
+        // Until the leader has synchronised this process, it may mean an earlier one, which had another disk.
+        let standing = if acceptor.is_synchronised(ballot) { heartbeat.standing } else { Standing::Pending };
+        common.leader = Some(HeardLeader { node, ballot, chosen, standing });
         common.update_dispensable(node, &heartbeat);
         let cx = &mut common.with(effects);
         let seen = HeartbeatSeen { ballot, node, succession: std::mem::take(&mut heartbeat.succession) };

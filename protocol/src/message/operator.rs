@@ -387,8 +387,8 @@ pub struct ReplicaStatus {
     pub applied: Slot,
     /// Whether its log may be truncated; if so, it does not vote.
     pub maybe_truncated: bool,
-    /// Whether it is not a voter of the group, as far as it knows. Never set for a witness, which does not know the
-    /// members.
+    /// Whether it is not a voter of the group, as far as it knows. A witness does not know the members, and learns this
+    /// from its leader.
     pub foreign: bool,
     /// The memory limits of the group.
     pub capacity: Box<Capacity>,
@@ -444,6 +444,19 @@ pub struct ReplicaStatus {
     pub proof: Option<Box<MarkProof>>,
     #[serde(default)]
     pub ledgers: Box<LedgersStatus>,
+    /// Whether it can accept its leader's next entries: its log is the leader's, and it need not copy a snapshot first.
+    #[serde(default)]
+    pub is_accepting: bool,
+    /// Whether the last heartbeat said that the leader counts this process as a voter.
+    #[serde(default)]
+    pub is_counted: bool,
+}
+
+impl ReplicaStatus {
+    /// Whether it takes part in its group's majorities, as of the last heartbeat.
+    pub fn is_voting(&self) -> bool {
+        self.is_accepting && self.is_counted
+    }
 }
 
 /// A replica's disk space, and the work on its history.

@@ -10,7 +10,7 @@ use crate::log::record::RememberedAck;
 use crate::message::members::CopyProgress;
 use crate::message::memory::Pressure;
 use crate::time::{Date, Time};
-use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
+use crate::wire::codec::{wire_enum, wire_newtype, wire_struct, wire_tags};
 
 wire_newtype!(Time);
 
@@ -313,10 +313,26 @@ pub struct Heartbeat {
     pub chosen_on_all_disks: Slot,
     /// Whether the group can do without the followers whose disks are exhausted, so that they need not take entries.
     pub may_skip_full_disks: bool,
+    /// How the leader regards the receiver. Only reports depend on it.
+    pub standing: Standing,
 }
 wire_struct!(Heartbeat {
-    ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; may_skip_full_disks
+    ballot, round, length, chosen, succession, acknowledged, chosen_on_all_disks; may_skip_full_disks, standing
 });
+
+/// Whether a leader counts a replica. The replica cannot tell: on a new disk it does not know the members before it has
+/// copied the state, a witness never knows them, and an old copy of a disk names it as a member.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Standing {
+    /// The leader does not count it yet, or does not hear it.
+    #[default]
+    Pending,
+    /// Its data directory is not that of a voter.
+    NotVoter,
+    /// It is a voter, knows that, and has acknowledged the leader's entries.
+    Voter,
+}
+wire_tags!(Standing { 1 => Pending, 2 => NotVoter, 3 => Voter });
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Acknowledged {

@@ -211,7 +211,12 @@ impl ProblemReports {
                 follower.node == node && follower.is_heard && follower.votes && follower.lag <= MAX_VOTER_LAG
             })
         };
-        voters(group).filter(|node| self.works(*node, group.id) && follows(*node)).collect()
+        // A short lag does not show that a replica must first copy a snapshot, which may take hours.
+        let accepts = |node| {
+            let own = group.replicas.iter().find(|replica| replica.node == node);
+            own.and_then(|replica| replica.status.as_ref()).is_some_and(|status| status.is_accepting)
+        };
+        voters(group).filter(|node| self.works(*node, group.id) && follows(*node) && accepts(*node)).collect()
     }
 }
 

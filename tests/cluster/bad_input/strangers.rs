@@ -50,6 +50,7 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         acknowledged,
         chosen_on_all_disks: Slot(0),
         may_skip_full_disks: false,
+        standing: Default::default(),
     };
     let paxos = [
         ("the last ballot", PaxosMessage::Prepare(prepare)),

@@ -298,6 +298,7 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 acknowledged,
                 chosen_on_all_disks: start,
                 may_skip_full_disks: round % 2 == 1,
+                standing: Default::default(),
             })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),

@@ -12,9 +12,10 @@ use std::ops::Range;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::message::members::{CopyProgress, FollowerStatus};
 use drachma_protocol::message::memory::Pressure;
-use drachma_protocol::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise};
-use drachma_protocol::model::Member;
+use drachma_protocol::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise, Standing};
+use drachma_protocol::model::{Member, Members};
 use drachma_protocol::planted::planted;
+use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::{Span, Time};
 
 use crate::leader::candidate::PromisedReplica;
@@ -214,6 +215,20 @@ impl Followers {
 
     fn accepted_by(&self, member: &Member) -> Slot {
         self.member(member).map_or(Slot(0), |follower| follower.accepted)
+    }
+
+    /// What the replica on a node is told about its vote. A tool may destroy another disk as soon as it reports a vote,
+    /// so a new voter waits until its admission [is established](is_established) among the voters that respond.
+    pub(super) fn standing(&self, node: NodeId, common: &Common) -> Standing {
+        let Some(follower) = self.get(node).filter(|follower| follower.promised.is_some()) else {
+            return Standing::Pending;
+        };
+        let Some(voter) = follower.voter else { return Standing::NotVoter };
+        let is_silent = |member: &Member| self.member(member).is_none_or(|other| !other.responds(common));
+        let is_known = |members| is_established(members, |member| self.has_on_disk(member, voter) || is_silent(member));
+        let is_admitted = follower.knows_it_votes(common) && common.membership.known().is_some_and(is_known);
+        let is_counted = is_admitted && follower.accepted > Slot(0) && follower.responds(common);
+        if is_counted { Standing::Voter } else { Standing::Pending }
     }
 
     /// The length of the log on the leader's own disk.
@@ -491,6 +506,13 @@ impl Followers {
             assert!(follower.promised.is_some() || is_unused, "{node} has accepted entries without a promise");
         }
     }
+}
+
+/// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no
+/// longer needs the voters from before it.
+pub(super) fn is_established(members: &Members, knows: impl Fn(&Member) -> bool) -> bool {
+    let unaware = members.voters.iter().filter(|member| member.incarnation.is_witness() || !knows(member)).count();
+    !Quorum::new(members.voters.len()).is_quorum(unaware)
 }
 
 #[cfg(any(feature = "planted", debug_assertions))]

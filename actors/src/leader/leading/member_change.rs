@@ -31,7 +31,7 @@ use drachma_protocol::message::operator::{OperatorAnswer, ReplaceDiskCall, Repla
 use drachma_protocol::model::{Member, Members};
 use drachma_protocol::time::{Span, Time};
 
-use super::followers::Follower;
+use super::followers::{Follower, is_established};
 use super::member_plan::{self, MemberChangeStep};
 use super::replication::Replication;
 use super::upgrade::{self, PendingUpgrade};
@@ -270,7 +270,7 @@ impl MemberChanges {
             None if replication.followers.get(*node).is_some_and(may_return) => return,
             None => ReplaceDiskResult::Down,
             Some(follower) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskResult::Admitted,
-            Some(follower) if follower.voter.is_some() && !member_plan::is_established(members, may_learn) => {
+            Some(follower) if follower.voter.is_some() && !is_established(members, may_learn) => {
                 ReplaceDiskResult::NoQuorum
             }
 
@@ -328,7 +328,7 @@ impl MemberChanges {
 
 /// Whether a replica is a voter, knows that, and so do enough others that the group can lose another disk.
 fn is_admitted(follower: &Follower, members: &Members, replication: &Replication, common: &Common) -> bool {
-    let is_known = |id| member_plan::is_established(members, |member| replication.followers.has_on_disk(member, id));
+    let is_known = |id| is_established(members, |member| replication.followers.has_on_disk(member, id));
     follower.knows_it_votes(common) && follower.voter.is_some_and(is_known)
 }
 

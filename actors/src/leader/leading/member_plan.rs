@@ -7,7 +7,7 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::Span;
 
-use super::followers::Follower;
+use super::followers::{Follower, is_established};
 use super::leader_handover::best_successor;
 use super::replication::Replication;
 use crate::leader::common::Common;
@@ -186,13 +186,6 @@ fn is_source(node: NodeId, members: &Members, replication: &Replication, common:
     };
     let runs = |follower: &Follower| common.now.since(follower.last_heard) < SOURCE_TIMEOUT && !is_replaced(follower);
     planted!(Bug::RemovedBesideHole => false, else replication.followers.get(node).is_some_and(runs))
-}
-
-/// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no
-/// longer needs the voters from before it.
-pub(super) fn is_established(members: &Members, knows: impl Fn(&Member) -> bool) -> bool {
-    let unaware = members.voters.iter().filter(|member| member.incarnation.is_witness() || !knows(member)).count();
-    !Quorum::new(members.voters.len()).is_quorum(unaware)
 }
 
 /// The members without the retired ones, once their removal [is established](is_established).

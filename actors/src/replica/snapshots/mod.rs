@@ -380,6 +380,11 @@ impl Snapshots {
         self.download.is_copying()
     }
 
+    /// Whether it is fetching a peer's snapshot, or the history files that this needs.
+    pub(super) fn is_downloading(&self) -> bool {
+        !self.download.is_idle()
+    }
+
     pub(super) fn copy_progress(&self) -> Option<CopyProgress> {
         self.download.copy_progress()
     }

@@ -51,6 +51,8 @@ fn status(state: MemberState) -> ReplicaStatus {
         is_restoring: false,
         retention: Box::default(),
         proof: None,
+        is_accepting: true,
+        is_counted: [VOTER, WITNESS].contains(&state),
     }
 }
 
@@ -135,6 +137,12 @@ fn a_node_stops_only_if_a_caught_up_majority_remains() {
     let replaying = view(&[VOTER; 3], |health| replay(health, 3));
     assert_eq!(replaying.obstacle(NodeId(2), &[]).unwrap(), "g1: it would have 1 of 3 voters, without n2, n3");
     assert_eq!(stoppable_nodes(&RestartView::new(cluster(&[VOTER; 3]))), [4, 5], "one survey proves nothing");
+}
+
+#[test]
+fn a_voter_that_must_first_copy_a_snapshot_replaces_no_other() {
+    let copying = |health: &mut Health| health.groups[0].replicas[2].status.as_mut().unwrap().is_accepting = false;
+    assert_eq!(stoppable_nodes(&view(&[VOTER; 3], copying)), [3, 4, 5]);
 }
 
 #[test]

@@ -366,6 +366,7 @@ fn a_replica_keeps_only_the_entries_before_its_hole() {
         acknowledged: Vec::new(),
         chosen_on_all_disks: Slot(0),
         may_skip_full_disks: false,
+        standing: Default::default(),
     };
     let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };
     let mut effects = Effects::new(Address { node: NodeId(2), role: RoleKind::Replica, ..from });

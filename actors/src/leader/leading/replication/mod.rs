@@ -14,7 +14,9 @@ mod send_accepts;
 
 use drachma_protocol::ids::{Ballot, NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
-use drachma_protocol::message::paxos::{Acknowledged, ChosenEntries, Commit, Heartbeat, Prepare, Synchronise};
+use drachma_protocol::message::paxos::{
+    Acknowledged, ChosenEntries, Commit, Heartbeat, Prepare, Standing, Synchronise,
+};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
@@ -205,9 +207,11 @@ impl Replication {
             acknowledged,
             chosen_on_all_disks,
             may_skip_full_disks,
+            standing: Standing::Pending,
         };
         for node in nodes {
-            cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));
+            let standing = self.followers.standing(node, cx.common);
+            cx.send(node, PaxosMessage::Heartbeat(Heartbeat { standing, ..heartbeat.clone() }));
         }
     }
 
