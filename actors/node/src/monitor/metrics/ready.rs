@@ -1,19 +1,25 @@
-//! Decides whether a node is ready to serve clients, for load balancers and Kubernetes.
+//! Decides whether a node is ready, for load balancers and Kubernetes.
+//!
+//! Tools take the next machine away as soon as this one is ready. So a ready node not only serves clients, but also
+//! votes wherever it should.
 
 use std::collections::BTreeMap;
 
 use drachma_actors::gossip::neighbours;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::health::{Impact, Problem};
-use drachma_protocol::message::operator::LeaderPhase;
+use drachma_protocol::message::operator::{LeaderPhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
 
 use crate::monitor::group_view::{GroupView, MAX_READY_LAG};
 
-/// Whether the node can serve clients: all data replicas that `map` gives it are ready, and no problem takes one out of
-/// service. A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a
-/// rolling restart.
+const SILENT: &str = "does not respond";
+const NOT_COUNTED: &str =
+    "does not count this node's vote yet: it is catching up, or needs `drachma group member replace-disk`";
+
+/// Whether all replicas that `map` gives the node are ready, and no problem takes one out of service. A node without
+/// replicas is ready while it reaches another node: it serves the map, and must not hold up a rolling restart.
 ///
 /// # Errors
 /// The reasons, one per line.
@@ -30,16 +36,30 @@ pub(crate) fn check(
             .find(|problem| problem.group == group && problem.impact > Impact::Warning)
             .map(|problem| problem.text.clone())
     };
-    // A group does not need a removed member, and one that is learning does not keep the node from serving other
-    // groups.
-    let groups = map.data_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
-    let groups: Vec<GroupId> = groups.map(|fact| fact.group).collect();
+    // A group does not need a removed member.
+    let is_member = |fact: &&GroupFact| fact.voters.contains(&node) || fact.read_only.contains(&node);
+    let groups: Vec<&GroupFact> = map.data_groups().filter(is_member).collect();
+    let view = |fact: &GroupFact| views.get(&fact.group).unwrap_or(&unknown);
+    let mut of_groups = Vec::new();
+    for fact in &groups {
+        let group = fact.group;
+        match data_reason(node, fact, view(fact)) {
+            Some(reason) => of_groups.push(format!("{group} {reason}")),
+            None => of_groups.extend(failure(Some(group)).map(|text| format!("{group}: {text}"))),
+        }
+    }
+    if let Some(fact) = map.placement_group().filter(|fact| fact.voters.contains(&node)) {
+        of_groups.extend(placement_reason(fact, view(fact)).map(|reason| format!("{} {reason}", fact.group)));
+    }
+    // A node that serves a group goes on while it copies another, for which the present voters still stand in.
+    // Otherwise one rebalancing could take all nodes out of a load balancer for hours.
+    if !groups.iter().any(|fact| fact.voters.contains(&node)) {
+        let joined = map.open_groups().filter(|fact| fact.joining.contains(&node));
+        of_groups.extend(joined.map(|fact| format!("{} has not made this node a voter yet", fact.group)));
+    }
+
     let is_lost = |peer: NodeId| problems.iter().any(|problem| problem.peer == Some(peer));
     let is_isolated_spare = groups.is_empty() && neighbours(map, node).into_iter().all(is_lost);
-    let of_groups = groups.iter().filter_map(|group| match reason(views.get(group).unwrap_or(&unknown)) {
-        Some(reason) => Some(format!("{group} {reason}")),
-        None => failure(Some(*group)).map(|text| format!("{group}: {text}")),
-    });
     let of_node = failure(None).or_else(|| is_isolated_spare.then(|| "no other node is reachable".to_owned()));
     let reasons: String = of_node.into_iter().chain(of_groups).map(|reason| format!("not ready: {reason}\n")).collect();
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
@@ -65,31 +85,56 @@ pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, peers: &[NodeId], probl
         && !map.data_groups().any(|fact| !is_unavailable(fact) && has_majority(fact, &is_reached))
 }
 
-/// The reason why this node's part of a group is not ready; `None` if it is.
-fn reason(view: &GroupView) -> Option<String> {
+/// The reason why this node's part of a data group is not ready; `None` if it is.
+fn data_reason(node: NodeId, fact: &GroupFact, view: &GroupView) -> Option<String> {
     let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
-        return Some("does not respond".to_owned());
+        return Some(SILENT.to_owned());
     };
-    if replica.foreign && !replica.read_only {
-        return Some("has not admitted this data directory; see `drachma group member replace-disk`".to_owned());
-    }
-    if replica.maybe_truncated {
-        return Some("may have lost its log tail on this node, and is catching up".to_owned());
+    if let Some(reason) = disk_reason(replica) {
+        return Some(reason.to_owned());
     }
     match (leader.phase, leader.leader, replica.announced) {
         (LeaderPhase::Serving, ..) => None,
         (LeaderPhase::Following, Some(_), Some(Slot(announced))) => {
             let reached = if replica.witness { replica.length } else { replica.applied };
             let behind = announced.saturating_sub(reached.0);
-            (behind > MAX_READY_LAG).then(|| format!("is {behind} entries behind its leader"))
+            if behind > MAX_READY_LAG {
+                return Some(format!("is {behind} entries behind its leader"));
+            }
+            (fact.voters.contains(&node) && !replica.is_voting()).then(|| NOT_COUNTED.to_owned())
         }
         _ => Some("has no leader".to_owned()),
     }
 }
 
+/// The reason why this node does not vote in the placement group; `None` if it does, or could.
+///
+/// No request needs that group, so its outage must not take its nodes away from clients. Without a leader, only the
+/// node's own defects count.
+fn placement_reason(fact: &GroupFact, view: &GroupView) -> Option<&'static str> {
+    let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else { return Some(SILENT) };
+    if let Some(reason) = disk_reason(replica) {
+        Some(reason)
+    } else if fact.format_version > replica.supported_format {
+        Some("has a format version that this build does not support")
+    } else if leader.phase == LeaderPhase::Following && leader.leader.is_some() {
+        (!replica.is_voting()).then_some(NOT_COUNTED)
+    } else {
+        (replica.length == Slot(0)).then_some("has no leader, and no data on this node")
+    }
+}
+
+/// What a replica itself knows against its data directory.
+fn disk_reason(replica: &ReplicaStatus) -> Option<&'static str> {
+    if replica.foreign && !replica.read_only {
+        return Some("has not admitted this data directory; see `drachma group member replace-disk`");
+    }
+    replica.maybe_truncated.then_some("may have lost its log tail on this node, and is catching up")
+}
+
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::message::operator::{LeaderStatus, ReplicaStatus};
+    use drachma_protocol::message::operator::LeaderStatus;
 
     use super::*;
     use crate::testing::follower;
@@ -99,29 +144,58 @@ mod tests {
     }
 
     #[test]
-    fn witnesses_read_only_members_learners_and_nodes_without_groups_are_ready() {
+    fn witnesses_read_only_members_and_nodes_without_groups_are_ready() {
         assert_eq!(readiness_after(|_, replica| (replica.witness, replica.applied) = (true, Slot(0))), Ok(()));
         assert!(readiness_after(|_, replica| (replica.witness, replica.length) = (true, Slot(0))).is_err());
-        assert_eq!(readiness_after(|_, replica| (replica.foreign, replica.read_only) = (true, true)), Ok(()));
         let mut map = map();
-        map.groups[0].joining.push(NodeId(3));
-        assert_eq!([3, 4].map(|node| check(NodeId(node), &map, &BTreeMap::new(), &[])), [Ok(()), Ok(())]);
+        map.groups[0].read_only.push(NodeId(2));
+        let reader = view(|_, replica| (replica.foreign, replica.read_only, replica.is_counted) = (true, true, false));
+        assert_eq!(check(NodeId(2), &map, &BTreeMap::from([(GroupId(1), reader)]), &[]), Ok(()));
+        assert_eq!(check(NodeId(4), &map, &BTreeMap::new(), &[]), Ok(()));
     }
 
     #[test]
-    fn readiness_does_not_depend_on_the_placement_group() {
-        let (leader, replica) = follower();
-        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+    fn a_voter_is_not_ready_until_it_votes_however_short_the_log_is() {
+        let unready = Err(format!("not ready: g1 {NOT_COUNTED}\n"));
+        assert_eq!(readiness_after(|_, replica| replica.is_counted = false), unready);
+        assert_eq!(readiness_after(|_, replica| replica.is_accepting = false), unready);
+        assert_eq!(readiness_after(|_, replica| (replica.witness, replica.is_counted) = (true, false)), unready);
+    }
+
+    #[test]
+    fn a_learner_is_not_ready_unless_it_serves_another_group() {
+        let mut map = map();
+        let joining = vec![NodeId(1), NodeId(3)];
+        map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(2)], joining, ..map.groups[0].clone() });
+        let views = BTreeMap::from([(GroupId(1), view(|_, _| {}))]);
+        let unready = Err("not ready: g2 has not made this node a voter yet\n".to_owned());
+        assert_eq!([1, 3].map(|node| check(NodeId(node), &map, &views, &[])), [Ok(()), unready]);
+    }
+
+    #[test]
+    fn a_node_must_vote_in_the_placement_group_but_stays_ready_in_its_outage() {
         let map = map().with_placement_group();
-        let node = map.placement_group().unwrap().voters[0];
-        assert_eq!(check(node, &map, &BTreeMap::from([(GroupId(1), view)]), &[]), Ok(()));
+        let placement = map.placement_group().unwrap();
+        let is_ready = |change: fn(&mut LeaderStatus, &mut ReplicaStatus)| {
+            let views = BTreeMap::from([(GroupId(1), view(|_, _| {})), (placement.group, view(change))]);
+            check(placement.voters[0], &map, &views, &[]).is_ok()
+        };
+        assert!(is_ready(|_, _| {}));
+        assert!(!is_ready(|_, replica| replica.is_counted = false));
+        assert!(is_ready(|leader, replica| (leader.leader, replica.is_counted) = (None, false)));
+        assert!(!is_ready(|leader, replica| (leader.leader, replica.foreign) = (None, true)));
+        assert!(!is_ready(|leader, replica| (leader.leader, replica.length) = (None, Slot(0))));
+    }
+
+    /// The view of a healthy follower, after a change.
+    fn view(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> GroupView {
+        let (mut leader, mut replica) = follower();
+        change(&mut leader, &mut replica);
+        GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() }
     }
 
     fn readiness_after(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
-        let (mut leader, mut replica) = follower();
-        change(&mut leader, &mut replica);
-        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        check(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]), &[])
+        check(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view(change))]), &[])
     }
 
     #[test]
