@@ -9,7 +9,7 @@ use std::time::Duration;
 use drachma_admin::{Admin, Error};
 use drachma_client::books::Books;
 use drachma_client::{Client, ClientError, Identity, Options};
-use drachma_config::{Settings, TlsMode};
+use drachma_config::{MovedPath, Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
 
@@ -18,7 +18,7 @@ use super::globals::Globals;
 use super::level::LevelArgs;
 use super::output::{self, Format};
 use super::target::Topology;
-use crate::local::{ConfigOverrides, data, tls};
+use crate::local::{ConfigOverrides, data, former_places, tls};
 
 /// How often a running command checks whether the nodes still accept its identity.
 const IDENTITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -200,13 +200,43 @@ pub(crate) fn unexpected(answer: &OperatorAnswer) -> Failure {
     Error::unexpected(answer).into()
 }
 
+/// The configuration specified by the global options, as written.
+///
+/// # Errors
+/// Exit status 2 if it is invalid, or its files are where only Drachma 0.4.0 looked for them.
+pub(crate) fn written_settings(globals: &Globals) -> Result<Settings, Failure> {
+    let settings = Settings::load(globals.config.as_deref())?;
+    refuse_former_places(&settings, globals)?;
+    Ok(settings)
+}
+
+/// Fails if the files of a configuration are relative to the working directory, and not to the configuration.
+pub(crate) fn refuse_former_places(settings: &Settings, globals: &Globals) -> Result<(), Failure> {
+    let Some(MovedPath { key, former, present }) = former_places::left_behind(settings, globals.data.as_deref()) else {
+        return Ok(());
+    };
+    let former = std::path::absolute(former)?;
+    let former = former.display();
+    let key = key.name();
+    let origin = settings.origin();
+    Err(Failure::usage(format!(
+        "{key} in {origin} means {}, which lacks the files in {former}. A relative path now begins at the \
+         configuration's directory; Drachma 0.4.0 began it at the working directory",
+        present.display()
+    ))
+    .hint(format!(
+        "if those files belong to this cluster, set {key} to \"{former}\", or stop its nodes and move them. If not, \
+         run the command in another directory"
+    )))
+}
+
 /// The configuration specified by the global options, with the `--single` and `--port` that `up` has left in its data
 /// directory.
 ///
 /// # Errors
 /// Exit status 2 if it is invalid.
 pub fn settings_without_warnings(globals: &Globals) -> Result<Settings, Failure> {
-    let settings = Settings::load(globals.config.as_deref())?;
+    let settings = written_settings(globals)?;
     Ok(ConfigOverrides::load(&settings, &data_dir(globals, &settings))?.apply(settings)?)
 }
 

@@ -1,14 +1,14 @@
-//! Starts a local cluster, and waits until it serves.
+//! Starts a local cluster and waits until it serves, and names the nodes that it cannot stop.
 
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, ClientError};
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::exit::Failure;
 use super::watch::StatusLine;
 use super::{output, rights};
-use crate::local::LocalCluster;
+use crate::local::{LocalCluster, data};
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,4 +102,15 @@ pub(crate) async fn require_operator(cluster: &LocalCluster, timeout: Duration) 
         Err(error @ ClientError::Unreachable(_)) => Err(Failure::unavailable(error).hint(UNREACHABLE_HINT)),
         Err(ClientError::Waiting(_) | ClientError::Protocol(_)) => Ok(()),
     }
+}
+
+/// Fails if there are [unmanaged](LocalCluster::unmanaged) nodes among those that should have stopped.
+pub(crate) fn require_stopped(cluster: &LocalCluster, unmanaged: &[NodeId]) -> Result<(), Failure> {
+    let Some(first) = unmanaged.first() else { return Ok(()) };
+    let lock = data::lock_file(cluster.data(), *first);
+    Err(Failure::failed(format!("still running, but not as a process of `drachma up`: {}", output::list(unmanaged)))
+        .hint(format!(
+            "stop each where it was started, or with SIGTERM; {} has the process id of {first}",
+            lock.display()
+        )))
 }

@@ -2,17 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use drachma_config::Settings;
+use drachma_config::{Settings, base_directory};
 
+use crate::cli::context::refuse_former_places;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell};
+use crate::cli::startup::require_stopped;
 use crate::local::{DirectoryLock, LocalCluster};
 
 /// Stops every node started by `up`, whatever the current configuration is.
 ///
 /// # Errors
-/// Exit status 3 if there is none.
+/// Exit status 3 if there is none, 1 if a node that was started in another way is still running.
 pub(crate) fn down(globals: &Globals) -> Outcome {
     let data = started_in(globals)?;
     let _lock = DirectoryLock::wait(&data)?;
@@ -29,6 +31,8 @@ pub(crate) fn down(globals: &Globals) -> Outcome {
     cluster.stop_all()?;
     let rows: Vec<Vec<Cell>> = running.iter().map(|node| vec![Cell::text(node), Cell::text("stopped")]).collect();
     output::print(globals.output, &["node", "state"], &rows)?;
+    let unmanaged = cluster.unmanaged();
+    require_stopped(&cluster, &unmanaged)?;
     Ok(Exit::Done)
 }
 
@@ -38,13 +42,13 @@ fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
         return Ok(data.clone());
     }
     let error = match Settings::load(globals.config.as_deref()) {
-        Ok(settings) => return Ok(settings.data_dir().to_owned()),
+        Ok(settings) => return refuse_former_places(&settings, globals).map(|()| settings.data_dir().to_owned()),
         Err(error) => error,
     };
     let text = drachma_formats::text_file::read(Path::new(&error.origin)).unwrap_or_default();
     let named = text.parse::<toml::Table>().ok().and_then(|table| {
         let directory = table.get("cluster")?.get("data_dir")?.as_str()?;
-        Some(PathBuf::from(directory))
+        Some(base_directory(Path::new(&error.origin)).join(directory))
     });
     named.ok_or_else(|| Failure::from(error).hint("`drachma down --data DIR` needs no configuration"))
 }
@@ -70,7 +74,8 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             started_in(&Globals { config: Some(path.clone()), ..Globals::default() })
         };
-        assert_eq!(found("[cluster]\ndata_dir = \"here\"\nnmae = 1\n[[node]]\nid = 5\n").unwrap(), Path::new("here"));
+        let beside = scratch.path().canonicalize().unwrap().join("here");
+        assert_eq!(found("[cluster]\ndata_dir = \"here\"\nnmae = 1\n[[node]]\nid = 5\n").unwrap(), beside);
         let failure = found("[cluster\n").unwrap_err();
         assert!(failure.hint.is_some_and(|hint| hint.contains("--data")));
     }

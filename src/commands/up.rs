@@ -17,7 +17,7 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{LedgerDefinition, Transaction};
 
 use crate::cli::confirm::confirm;
-use crate::cli::context::print_config_warnings;
+use crate::cli::context::{print_config_warnings, written_settings};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::output::{self, Cell, Format};
@@ -65,7 +65,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
         return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
 
-    let configured = Settings::load(globals.config.as_deref())?;
+    let configured = written_settings(globals)?;
     let data = data_dir(globals, &configured);
     let lock = DirectoryLock::create(&data)?;
     let overrides = config_overrides(&configured, &data, &args)?;

@@ -26,7 +26,7 @@ pub fn directory(data: &Path, node: NodeId) -> PathBuf {
 }
 
 /// The file that a running node locks, and in which it writes its process id.
-pub(super) fn lock_file(data: &Path, node: NodeId) -> PathBuf {
+pub(crate) fn lock_file(data: &Path, node: NodeId) -> PathBuf {
     directory(data, node).join("lock")
 }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod bootstrap;
 pub mod data;
+pub(crate) mod former_places;
 mod http;
 mod join;
 mod lock;
@@ -160,9 +161,9 @@ impl LocalCluster {
             return Ok(());
         }
         self.ensure_credentials()?;
-        // With the full path, commands that use this file find the certificates from any directory.
-        let tls = std::path::absolute(self.tls().path()).ok();
-        state::write(&self.config, &self.settings.clone().with_tls_dir(tls).to_toml())?;
+        // The copy is in another directory than the original, and must name the same places.
+        let copy = self.settings.clone().with_data_dir(self.data.clone()).with_tls_dir(Some(self.tls().path().into()));
+        state::write(&self.config, &copy.with_absolute_paths().to_toml())?;
         if !self.owned {
             state::save(&self.data, &self.settings, &self.http)?;
         }
@@ -517,18 +518,26 @@ impl LocalCluster {
         result
     }
 
-    /// Shuts every node down, including those started by other commands, and kills those that take too long. Deletes
-    /// the state files.
+    /// Shuts every node down, including those started by other commands, and kills those that take too long. Then
+    /// deletes the state files, unless a node could not be stopped.
     ///
     /// # Errors
     /// See [`LocalCluster::stop`].
     pub fn stop_all(&mut self) -> Result<(), LocalError> {
         let running = self.running();
-        let result = self.stop(&running);
+        self.stop(&running)?;
         if !self.owned {
             state::clear(&self.data);
         }
-        result
+        Ok(())
+    }
+
+    /// The nodes whose directories are used by processes that no state file names, so that nothing here can stop them.
+    pub(crate) fn unmanaged(&mut self) -> Vec<NodeId> {
+        let running = self.running();
+        let mut nodes = data::nodes_with_suffix(&self.data, "");
+        nodes.retain(|node| !running.contains(node) && data::is_in_use(&self.data, *node));
+        nodes
     }
 
     fn forget(&mut self, node: NodeId) {

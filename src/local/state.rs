@@ -45,9 +45,11 @@ impl UpState {
     }
 }
 
-/// A hash of the whole configuration, except for the path of the certificates, which the nodes' copy spells out.
+/// A hash of the whole configuration, except for the directories, which the nodes' copy spells out. It is the same in
+/// every working directory.
 fn fingerprint(settings: &Settings) -> String {
-    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(settings.clone().with_tls_dir(None).to_toml().as_bytes()))
+    let compared = settings.clone().with_absolute_paths().with_data_dir(PathBuf::new()).with_tls_dir(None);
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(compared.to_toml().as_bytes()))
 }
 
 fn up_file(data: &Path) -> PathBuf {

@@ -14,6 +14,7 @@ mod command_names;
 mod docs;
 mod hazards;
 mod imports;
+mod paths;
 mod payments;
 mod runner;
 

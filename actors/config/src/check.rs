@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
-use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -128,6 +127,7 @@ pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsEr
         name: name(source, &raw.cluster)?,
         id: raw.cluster.id.as_ref().map(|id| source.id(id)).transpose()?,
         data_dir: raw.cluster.data_dir.as_ref().map_or("data", |dir| dir.get_ref()).into(),
+        moved: Vec::new(),
         listen,
         own: OwnAddresses::default(),
         listed: nodes.clone(),
@@ -517,9 +517,4 @@ fn with_warnings(mut settings: Settings) -> Settings {
         settings.warnings.push(format!("[chaos] allowed is true: {why}"));
     }
     settings
-}
-
-/// The directory to which the paths of a configuration are relative.
-pub(super) fn base(origin: &str) -> &Path {
-    Path::new(origin).parent().unwrap_or(Path::new(""))
 }

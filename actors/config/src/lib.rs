@@ -11,6 +11,7 @@ mod http;
 mod local;
 mod memory;
 mod node;
+mod paths;
 mod placement;
 mod raw;
 mod restore;
@@ -49,6 +50,7 @@ pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use http::HttpConfig;
 pub use memory::{MemorySettings, sharing_groups};
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
+pub use paths::{MovedPath, PathKey, base_directory};
 pub use placement::shards_row;
 pub use restore::{RestoreSource, RestoredKeys, RestoredUsers};
 pub use shape::difference;
@@ -130,6 +132,7 @@ pub struct Settings {
     name: String,
     id: Option<ClusterId>,
     data_dir: PathBuf,
+    moved: Vec<MovedPath>,
     listen: Option<String>,
     // From the command line, in the settings of a single node.
     own: OwnAddresses,
@@ -172,7 +175,7 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the configuration: `config`, else the file named by `DRACHMA_CONFIG`, else `./cluster.toml`, else the
-    /// built-in sample.
+    /// built-in sample. Its relative paths begin at its [directory](base_directory).
     ///
     /// # Errors
     /// If the file cannot be read or is invalid.
@@ -189,10 +192,10 @@ impl Settings {
             message: format!("{}; name a configuration with --config or DRACHMA_CONFIG", error.message),
             ..SettingsError::from(error)
         })?;
-        Settings::parse(&text, &path.display().to_string())
+        Ok(Settings::parse(&text, &path.display().to_string())?.resolved(&path))
     }
 
-    /// Checks the text of a configuration; `origin` names it in errors.
+    /// Checks the text of a configuration; `origin` names it in errors. Its directories stay as written.
     ///
     /// # Errors
     /// With line and column, what is wrong, and what is allowed.

@@ -64,7 +64,7 @@ impl Settings {
         let checked = Settings::parse(&shape::to_toml(&self, &self.read_only), &origin)
             .map_err(|error| SettingsError { at: None, ..error })?;
         // The text lacks the users, because nodes must not pass them on.
-        Ok(Settings { restored_users: self.restored_users, ..checked })
+        Ok(Settings { restored_users: self.restored_users, moved: self.moved, ..checked })
     }
 }
 

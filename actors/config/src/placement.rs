@@ -7,7 +7,7 @@ use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, LOCALITY_LIMIT, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 
-use super::check::{self, ConfigSource};
+use super::check::ConfigSource;
 use super::{GroupSettings, SettingsError, raw};
 
 /// The default number of shards. More than there are groups, so that shards can move to groups that are added later.
@@ -181,7 +181,7 @@ fn from_file(
     file: &toml::Spanned<String>,
     groups: &[GroupSettings],
 ) -> Result<Vec<OwnedRange>, SettingsError> {
-    let path = check::base(source.origin).join(file.get_ref());
+    let path = crate::base_directory(source.origin.as_ref()).join(file.get_ref());
     let text = text_file::read(&path).map_err(|error| source.error(file.span(), format!("shards_file {error}")))?;
     shards_file(&text, &path.display().to_string(), groups)
 }

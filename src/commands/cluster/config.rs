@@ -73,7 +73,7 @@ pub(crate) fn check(globals: &Globals) -> Outcome {
         ("configuration", Cell::text(settings.origin())),
         ("name", Cell::text(settings.name())),
         ("cluster", settings.known_id().map_or(Cell::None, Cell::text)),
-        ("data_dir", Cell::text(settings.data_dir().display())),
+        ("data_dir", Cell::text(data_dir(globals, &settings).display())),
         ("tls", Cell::text(settings.tls_mode().name())),
         ("http", Cell::list(http)),
         ("http_threads", settings.http_threads().map_or(Cell::None, Cell::number)),

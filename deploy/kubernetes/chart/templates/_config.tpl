@@ -27,7 +27,7 @@
 {{/* cluster.toml. Values are written as JSON, because toToml turns integers into floats. */}}
 {{- define "drachma.config" -}}
 # Nodes and groups apply only to a new cluster. Afterwards, commands change them.
-{{- $cluster := dict "name" .Release.Name "listen" "0.0.0.0" }}
+{{- $cluster := dict "name" .Release.Name "data_dir" "/var/lib/drachma/data" "listen" "0.0.0.0" }}
 {{- with include "drachma.clusterId" . }}{{ $_ := set $cluster "id" . }}{{ end }}
 {{- $tables := dict
   "cluster" $cluster

@@ -150,7 +150,7 @@ async fn build_cluster(
     remove_entries(&draft, |entry| !entry.ends_with(RestoreDirectory::NAME))?;
     Box::pin(restore::Destination::new(&settings, &draft, None)?.restore(&backup)).await?;
     let id = create_cluster(&settings, &draft)?;
-    let text = settings.with_id(id).with_data_dir(std::path::absolute(&data)?).to_toml();
+    let text = settings.with_id(id).with_data_dir(data.clone()).with_absolute_paths().to_toml();
     let mut file = begin_file(&config)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(path_error(&config))?;
     commit_rename(&data)

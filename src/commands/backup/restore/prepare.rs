@@ -99,7 +99,7 @@ pub(super) async fn prepare(
     }
     let old_tls = tls::directory(&template, &data_dir(globals, &template));
     let data = args.into.clone().unwrap_or_else(|| template.data_dir().to_owned());
-    let template = template.with_data_dir(data);
+    let template = template.with_data_dir(data).for_file(file);
     let mut text = configuration(&template, backup, cut, args.keys())?;
     if let Some(source) = Settings::parse(&text, template.origin())?.restore_source() {
         report::warn_of_future(&source);
