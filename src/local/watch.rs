@@ -7,6 +7,7 @@ use drachma_client::{Client, Options};
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::client::NodeAddress;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::quorum::Quorum;
 
 use super::{LocalCluster, LocalError};
@@ -65,20 +66,28 @@ impl LocalCluster {
     }
 
     /// Waits until every data replica of the node has applied what its group's leader knew to be chosen at the time of
-    /// the call. Returns false after `timeout`, or as soon as it is clear that this is impossible: fewer than a
-    /// majority of a group are running, or the node's directory is not the one that was admitted. Even then the other
-    /// replicas are waited for.
+    /// the call, and votes if it should. Returns false after `timeout`, or as soon as it is clear that this is
+    /// impossible: fewer than a majority of a group are running, or the node's directory is not the one that was
+    /// admitted. Even then the other replicas are waited for.
     pub async fn wait_caught_up(&mut self, node: NodeId, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let mut all_caught_up = true;
         self.reload();
-        for group in self.settings().groups_of(node) {
+        let is_member = |fact: &&GroupFact| fact.voters.contains(&node) || fact.read_only.contains(&node);
+        let groups: Vec<GroupId> =
+            self.settings().cluster_map().data_groups().filter(is_member).map(|fact| fact.group).collect();
+        for group in groups {
             all_caught_up &= self.group_caught_up(node, group, deadline).await;
         }
         all_caught_up
     }
 
     async fn group_caught_up(&mut self, node: NodeId, group: GroupId, deadline: Instant) -> bool {
+        let is_voter = self.settings().cluster_map().group(group).is_some_and(|fact| fact.voters.contains(&node));
+        let has_reached = |status: &ReplicaStatus, target: Slot| {
+            let reached = if status.witness { status.length } else { status.applied };
+            reached >= target && (!is_voter || status.is_voting())
+        };
         let mut target = None;
         loop {
             if !self.has_majority(group) || !self.is_running(node) {
@@ -90,9 +99,8 @@ impl LocalCluster {
             }
             let status = self.replica_status(node, group).await;
             match (target, status) {
-                (_, Some(status)) if status.foreign => return false,
-                (Some(target), Some(status)) if status.witness && status.length >= target => return true,
-                (Some(target), Some(status)) if status.applied >= target => return true,
+                (_, Some(status)) if is_voter && status.foreign => return false,
+                (Some(target), Some(status)) if has_reached(&status, target) => return true,
                 _ if Instant::now() >= deadline => return false,
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }

@@ -307,3 +307,38 @@ fn the_page_on_testing_an_application_has_the_rust_code_that_runs_here() {
     let code = code.split_once("\n\n").unwrap().1.replace("crate::support::BINARY", "\"drachma\"");
     assert!(page.contains(&format!("```rust\n{code}```")), "the page and application.rs differ");
 }
+
+#[test]
+fn a_configuration_means_the_same_cluster_in_another_working_directory() {
+    let home = UserDirectory::new("home");
+    let config = home.0.file("cluster.toml", drachma_config::SAMPLE);
+    home.up("--single --port 0");
+    home.assert_prints("transfer 1 2 7 --id 1");
+    let balance = home.assert_prints("balance 2");
+
+    let elsewhere = UserDirectory::new("elsewhere");
+    for line in ["node stop n1", "node start n1", "down", "up --detach"] {
+        elsewhere.assert_prints(&format!("{line} --config {config}"));
+    }
+    for file in [config, home.0.path("data/cluster.toml")] {
+        assert_eq!(elsewhere.assert_prints(&format!("balance 2 --config {file}")), balance);
+    }
+    assert!(elsewhere.0.content().is_empty());
+}
+
+#[test]
+fn a_node_that_keeps_running_is_not_called_stopped() {
+    let workdir = UserDirectory::new("unmanaged");
+    workdir.up("--single --port 0");
+    // Without this file the process is like one that was started by hand.
+    let file = workdir.0.path("data/n1.pid");
+    let pid = std::fs::read(&file).unwrap();
+    let state = std::fs::read(workdir.0.path("data/up.json")).unwrap();
+    std::fs::remove_file(&file).unwrap();
+    let outputs = ["node stop n1", "node fail n1", "down"].map(|line| workdir.0.run(&UserDirectory::words(line)));
+    std::fs::write(file, pid).unwrap();
+    std::fs::write(workdir.0.path("data/up.json"), state).unwrap();
+    for output in outputs {
+        assert!(output.status.code() == Some(1) && text(&output.stderr).contains("still running"), "{output:?}");
+    }
+}

@@ -57,7 +57,7 @@ fn select(cluster: &LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, Fail
 /// do not stop are killed.
 ///
 /// # Errors
-/// Exit status 1 if a group would lose its majority, 3 if the cluster was not started by `up`.
+/// Exit status 1 if a group would lose its majority or a node was started by hand, 3 if the cluster was not started by `up`.
 pub(crate) fn stop(args: &StopArgs, globals: &Globals) -> Outcome {
     // Without the lock, two concurrent commands could each rely on the node that the other is stopping.
     let _lock = DirectoryLock::wait(&data_dir(globals, &settings(globals)?))?;
@@ -116,6 +116,9 @@ fn terminate(
     signal: impl FnOnce(&mut LocalCluster, &[NodeId]) -> Result<(), LocalError>,
 ) -> Outcome {
     let nodes = select(cluster, args)?;
+    let mut unmanaged = cluster.unmanaged();
+    unmanaged.retain(|node| nodes.contains(node));
+    startup::require_stopped(cluster, &unmanaged)?;
     let running: Vec<bool> = nodes.iter().map(|node| cluster.is_running(*node)).collect();
     signal(cluster, &nodes)?;
     let row = |(node, running): (&NodeId, bool)| {
