@@ -46,16 +46,14 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
     let mut groups = disk::groups(admin, args.node).await?;
     let placement = disk::placement_group(admin, args.node);
     prepare(admin, args, globals).await?;
+    let mut leaderless = None;
     if let Some(group) = placement {
         match admin.await_leader(group).await {
             Some(_) => groups.push(group),
-            None => output::remark(format!(
-                "warning: the placement group {group} has no leader. Repeat this command once it has one; if it is lost for good, \
-                 run `drachma cluster placement reset`"
-            )),
+            None => leaderless = Some(group),
         }
     }
-    if groups.is_empty() {
+    if groups.is_empty() && leaderless.is_none() {
         output::remark(format!(
             "{} votes in no group, so it needs no admission; it copies its replicas by itself",
             args.node
@@ -77,7 +75,12 @@ pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globa
         ]);
     }
     output::print(context.format, &["group", "node", "state", "replica", "ms"], &rows)?;
-    Ok(Exit::Done)
+    let Some(group) = leaderless else { return Ok(Exit::Done) };
+    Err(Failure::unavailable(format!(
+        "the placement group {group} has no leader, so it has not admitted {}",
+        args.node
+    ))
+    .hint("repeat this command once it has one; if it is lost for good, run `drachma cluster placement reset`"))
 }
 
 /// Admits the node to a group, and shows the progress of its copy meanwhile.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
+    NoArguments, OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::health::{self, Health};
 use crate::replicas::{self, SurveyedGroup};
@@ -19,6 +19,8 @@ use crate::{Admin, Error, checks};
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a reachable node may take to contact its leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an admitted node may take to hear from its leader that it counts.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The data groups in which the node votes. Its other replicas need no admission: they copy the state by themselves.
 ///
@@ -88,7 +90,10 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
             let call = OperatorCall::ReplaceDisk(ReplaceDiskCall { node });
             let left = deadline.saturating_duration_since(Instant::now());
             match admin.client.operator(leader, group, call, left).await {
-                Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => return Ok(done),
+                Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => {
+                    await_voting(admin, group, node).await;
+                    return Ok(done);
+                }
                 Ok(OperatorAnswer::ReplaceDisk(done)) => {
                     last_error = Error::DiskNotAdmitted { node, group, result: done.end };
                     let same = unheard.filter(|(before, _)| *before == leader);
@@ -104,4 +109,18 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
         sleep(PAUSE).await;
     }
     Err(last_error)
+}
+
+/// Waits briefly for the heartbeat that tells an admitted node of its vote, so that its next probe finds it ready.
+async fn await_voting(admin: &Admin, group: GroupId, node: NodeId) {
+    let polling = async {
+        while let Ok(OperatorAnswer::ReplicaStatus(status)) =
+            admin.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})).await
+            && !status.is_voting()
+        {
+            sleep(PAUSE).await;
+        }
+    };
+    // The admission holds, whether or not the node has heard that.
+    let _ = timeout(HEARTBEAT_TIMEOUT, polling).await;
 }
