@@ -91,22 +91,22 @@ impl SetAside {
     pub(super) async fn resend(&self, receiver: &Receiver) -> Outcome {
         let mut ids: Vec<EventId> = self.ids.iter().copied().collect();
         ids.sort_by_cached_key(|id| fs::metadata(self.path(*id)).and_then(|file| file.modified()).ok());
-        let mut failures = 0;
         for id in ids {
             let Some(body) = if_present(fs::read(self.path(id))).map_err(|error| self.failure(&error))? else {
                 continue;
             };
             if let Err(error) = receiver.send(&id.to_string(), &body).await {
                 output::remark(format!("Failed to deliver {id}: {}", error.cause));
-                failures += 1;
             } else {
                 if_present(fs::remove_file(self.path(id))).map_err(|error| self.failure(&error))?;
                 output::remark(format!("Delivered {id}"));
             }
         }
         let directory = self.directory.display();
-        if failures > 0 {
-            return Err(Failure::failed(format!("events that are still set aside in {directory}: {failures}"))
+        // A running sender may have added some meanwhile.
+        let left = self.list().map_err(|error| self.failure(&error))?.len();
+        if left > 0 {
+            return Err(Failure::failed(format!("events that are still set aside in {directory}: {left}"))
                 .hint("fix the receiver and repeat this command, or delete an event's file to give up on it"));
         }
         output::remark(format!("No events are left in {directory}"));
