@@ -205,6 +205,8 @@ fn member_remarks(group: &SurveyedGroup, replica: &SurveyedReplica) -> Vec<Strin
     let mut remarks: Vec<_> = replica.state.describe_change().into_iter().collect();
     if let Some(copy) = group.copy(replica.node) {
         remarks.push(copy.to_string());
+    } else if group.is_uncounted(replica) {
+        remarks.push("the leader does not count its vote".to_owned());
     } else if matches!(replica.state, MemberState::Joining(_) | MemberState::Member(Role::ReadOnly)) {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }

@@ -243,6 +243,43 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 }
 
 #[test]
+fn a_node_on_a_new_disk_is_ready_only_once_it_votes() {
+    let mut monitored = MonitoredCluster::start("health-ready", false).unwrap();
+    let replace_disk = |local: &mut LocalCluster, node| {
+        local.kill(node).unwrap();
+        data::wipe(local.data(), node).unwrap();
+        data::format(local.settings(), local.data(), node).unwrap();
+        local.start(node).unwrap();
+    };
+    replace_disk(&mut monitored.local, N3);
+    monitored.runtime.block_on(monitored.local.wait_ready(N3, TIMEOUT)).unwrap();
+    until(|| {
+        let (status, page) = monitored.page(N3, "/ready");
+        assert_eq!(status, 503);
+        // Two data groups, and the placement group.
+        if page.matches("has not admitted").count() == 3 { Ok(()) } else { Err(page) }
+    });
+    monitored.await_output(1, "cluster health --may-stop n1", "still_needed");
+    let ignoring = format!("{HEALTH},redundancy_lost,not_admitted");
+    monitored.await_output(0, &ignoring, "healthy except for the ignored");
+    monitored.await_output(0, "group member replace-disk n3", "n3");
+    until(|| match monitored.page(N3, "/ready") {
+        (200, _) => Ok(()),
+        (_, page) => Err(page),
+    });
+
+    // Empty replicas agree with each other, but are not the ledger.
+    monitored.local.kill_all(&[N1, N2, N3]).unwrap();
+    for node in [N1, N2] {
+        data::wipe(monitored.local.data(), node).unwrap();
+        data::format(monitored.local.settings(), monitored.local.data(), node).unwrap();
+    }
+    replace_disk(&mut monitored.local, N3);
+    monitored.local.start_all().unwrap();
+    monitored.await_output(3, "cluster audit --timeout 1s", "incomplete");
+}
+
+#[test]
 fn a_link_that_is_broken_one_way_is_reported() {
     let mut monitored = MonitoredCluster::start("health-link", false).unwrap();
     monitored.cut(N2, &[N3]);

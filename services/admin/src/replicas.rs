@@ -105,6 +105,14 @@ impl SurveyedGroup {
         FollowerStatus::copy_of(&status.followers, node)
     }
 
+    /// Whether the leader hears a voter, but does not count it, and the replica itself does not know that yet.
+    pub fn is_uncounted(&self, replica: &SurveyedReplica) -> bool {
+        let mut followers = self.leader().into_iter().flat_map(|(_, status)| &status.followers);
+        matches!(replica.state, MemberState::Member(Role::Voter | Role::Witness))
+            && replica.status.as_ref().is_some_and(|status| !status.foreign)
+            && followers.any(|follower| follower.node == replica.node && follower.is_heard && !follower.votes)
+    }
+
     /// Whether the other replicas follow a node, or their leader hears it.
     fn is_in_touch_with(&self, node: NodeId) -> bool {
         let mut statuses = self.replicas.iter().filter_map(|replica| replica.leader.as_ref());

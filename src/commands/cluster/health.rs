@@ -1,5 +1,7 @@
 //! `drachma cluster health`: lists problems, or checks whether nodes may stop.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use drachma_admin::health::{Health, HealthFinding};
 use drachma_protocol::ids::NodeId;
@@ -38,7 +40,11 @@ pub(crate) async fn health(context: &Context, args: &HealthArgs) -> Outcome {
             health.obstacles(&args.may_stop).map_err(|error| Failure::from(error).hint("see `drachma node list`"))?;
         (findings, format!("yes: no group depends on {}", output::list(&args.may_stop)))
     };
-    findings.retain(|finding| !args.ignore.contains(&finding.kind));
+    let ignored: BTreeSet<String> =
+        findings.extract_if(.., |finding| args.ignore.contains(&finding.kind)).map(|finding| finding.kind).collect();
+    // What is ignored may contradict the usual verdict.
+    let verdict =
+        if ignored.is_empty() { verdict } else { format!("healthy except for the ignored {}", output::list(&ignored)) };
     if !findings.is_empty() {
         print(context.format, &findings)?;
     }
