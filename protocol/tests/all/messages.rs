@@ -68,7 +68,7 @@ use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
     FetchSnapshot, FilePiece, Heartbeat, HeartbeatAck, HistoryRows, Missing, PreVoteReply, PreVoteRequest,
     Prepare as PaxosPrepare, Promise, ReadIndex, ReadIndexReply, Refused as PaxosRefused, RollbackEvidence,
-    SnapshotPiece, StartElection, StateDigest, Synchronise,
+    SnapshotPiece, Standing, StartElection, StateDigest, Synchronise,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, InternalAnswer,
@@ -372,7 +372,7 @@ fn every_definition_matches_the_code() {
     choices!(definitions, checked, owned, KINDS:
         EntryContent, Command, MoveMessage, MoveCommand, PaxosMessage, TxnMessage, CatalogCommand
     );
-    choices!(definitions, checked, named, ALL: Pressure, CopyState);
+    choices!(definitions, checked, named, ALL: Pressure, CopyState, Standing);
     // These are tuples in the code, or are encoded by hand. No two of their fields have the same type, so the draws in
     // `values.rs` notice a change of their order.
     let unnamed = "TxnAttempt ItemVerdict MoveEnded ShardAt NumberedCatalogCommand GrantChange NumberedMoveOrder \

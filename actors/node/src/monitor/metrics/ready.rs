@@ -148,9 +148,9 @@ mod tests {
         assert_eq!(readiness_after(|_, replica| (replica.witness, replica.applied) = (true, Slot(0))), Ok(()));
         assert!(readiness_after(|_, replica| (replica.witness, replica.length) = (true, Slot(0))).is_err());
         let mut map = map();
-        map.groups[0].read_only.push(NodeId(2));
+        map.groups[0].read_only.push(NodeId(3));
         let reader = view(|_, replica| (replica.foreign, replica.read_only, replica.is_counted) = (true, true, false));
-        assert_eq!(check(NodeId(2), &map, &BTreeMap::from([(GroupId(1), reader)]), &[]), Ok(()));
+        assert_eq!(check(NodeId(3), &map, &BTreeMap::from([(GroupId(1), reader)]), &[]), Ok(()));
         assert_eq!(check(NodeId(4), &map, &BTreeMap::new(), &[]), Ok(()));
     }
 
