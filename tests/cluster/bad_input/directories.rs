@@ -98,7 +98,7 @@ fn an_edited_configuration_locks_out_no_node_or_client() {
     };
     let balance = "initial_balance = \"10\"";
     assert!(bootstrapped("n1").0 == bootstrapped("n2").0 && bootstrapped("n1").1.contains(balance));
-    output(&["down"]);
+    scratch.refused(&["down"], 1, &["still running, but not as a process of `drachma up`: n1"]);
 }
 
 #[test]
