@@ -15,7 +15,7 @@ use super::operation::Operation;
 use super::outcome::Outcome;
 use super::pending::PlaceHold;
 use super::record::Record;
-use super::refund::reversal_id_in_note;
+use super::refund::{PROOF_SLOTS_LIMIT, reversal_id_in_note};
 use super::search_key::search_key;
 use super::transfer::Transfer;
 use crate::ids::{AccountId, TxnId};
@@ -147,16 +147,19 @@ impl Record {
         legs
     }
 
-    /// For each transfer that this record reverses, the id of the previous reversal, if there is one.
+    /// For each transfer that this record reverses, the ids of the slots before its own. The last one is not enough,
+    /// because it may hold something other than a reversal. A note can claim any slot, so their number is limited.
     pub fn earlier_reversals(&self) -> Vec<TxnId> {
         let Ok(Note { earlier: Some(payment), steps, .. }) = Note::read(&self.note) else { return Vec::new() };
-        let id = |leg, slot| reversal_id_in_note(&payment, leg, slot);
-        let earlier = |step: &IndexedStep<'_>| {
-            let slot = step.slot.checked_sub(1)?;
-            let own = id(step.leg, step.slot);
-            Some(TxnId { id: id(step.leg, slot), first: transfers(self).find(|transfer| transfer.id == own)?.debit })
-        };
-        steps.iter().filter_map(earlier).collect()
+        let mut ids = Vec::new();
+        for step in &steps {
+            let id = |slot| reversal_id_in_note(&payment, step.leg, slot);
+            let own = id(step.slot);
+            let Some(refund) = transfers(self).find(|transfer| transfer.id == own) else { continue };
+            let slots = (0..step.slot).rev().take(PROOF_SLOTS_LIMIT.div_ceil(steps.len()));
+            ids.extend(slots.map(|slot| TxnId { id: id(slot), first: refund.debit }));
+        }
+        ids
     }
 }
 
