@@ -27,8 +27,8 @@ use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::Permission::{Control, Issue, Read, Write};
 use drachma_protocol::model::{
-    Action, Condition, Flags, Grant, IdRecord, Operation, Outcome, Permission, PlaceHold, RefundProof, RefundedLeg,
-    ReleaseHold, Reply, Subject, Transaction, Transfer, TransferResult, TxnName,
+    Action, Condition, Flags, Grant, IdRecord, Operation, Permission, PlaceHold, RefundProof, RefundedLeg, ReleaseHold,
+    Reply, Subject, Transaction, Transfer, TransferResult, TxnName,
 };
 use drachma_protocol::planted::planted;
 
@@ -159,7 +159,7 @@ impl<'a> AccessCheck<'a> {
     /// Checks a transaction under its id.
     pub(crate) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
         require(!transaction.subjects().filter_map(Subject::account).any(requires_name))?;
-        require(!transaction.forges_closing(self.grant))?;
+        require(!transaction.forges_closing(self.grant) && !transaction.forges_follow_up())?;
         require(transaction.names_allowed_by(self.grant))?;
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Read, subject))?;
@@ -237,14 +237,13 @@ impl<'a> AccessCheck<'a> {
         Ok(())
     }
 
-    /// Whether all slots before a refund's are taken, and the committed ones by exactly the stated transfers.
+    /// Whether all slots before a refund's are taken, and their reversals are exactly the stated transfers.
     fn has_earlier_reversals(self, of: &TxnName, leg: &RefundedLeg, refund: &Transfer) -> bool {
         let mut stated = leg.earlier.iter();
         leg.taken_slots(of, refund).all(|slot| match self.state.history.find(slot) {
             None => false,
-            Some(StoredOutcome::Posted(row)) => stated.next() == Some(&row.posted.transfer),
-            Some(StoredOutcome::Row(row)) if row.outcome != Outcome::Committed => true,
-            Some(StoredOutcome::Row(row)) => stated.next().map(Transfer::digest) == Some(row.digest),
+            Some(StoredOutcome::Row(row)) if row.is_reversal => stated.next().map(Transfer::digest) == Some(row.digest),
+            Some(_) => true,
         })
     }
 

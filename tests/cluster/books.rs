@@ -8,12 +8,14 @@ use std::str::FromStr;
 
 use drachma_client::books::{
     Account, Action, Amounts, Books, Bound, Cancellation, Check, Code, Create, Cursor, Date, DateBasis, Error, GroupBy,
-    Hold, LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, Read, ReadValue, Receipt, ReceiptKind,
-    ReportRequest, Rule, Write,
+    Hold, LedgerDefinition, Leg, Measure, Page, Paging, Payment, Period, REVERSALS_LIMIT, Read, ReadValue, Receipt,
+    ReceiptKind, ReportRequest, Rule, Write,
 };
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
 use drachma_protocol::message::command::{Command, EntryContent};
-use drachma_protocol::model::{Naming, RecordReply};
+use drachma_protocol::model::{
+    AccountName, Naming, PlaceHold, RecordReply, ReleaseHold, Transfer, TxnName, reversal_id,
+};
 
 use crate::support::{TestCluster, wait_until};
 
@@ -384,6 +386,34 @@ fn reversals(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let details = cluster.block_on(books.get(&parse("sale"), None)).unwrap();
     assert_eq!((details.reversed, details.reversals.len()), (vec![Some(parse("20.00"))], 7));
     assert_eq!((caller.available("buyer"), details.by), ("100.00".to_owned(), Some(parse("owner"))));
+
+    // Before a payment exists, its payee fills its slots: a release, a transfer, and more rejections than reversals.
+    let [vendor, buyer] = ["vendor", "buyer"].map(|name| parse::<AccountName>(name).account(978));
+    let in_slot = |slot, amount| {
+        let id = reversal_id(&parse("disputed"), 0, slot);
+        Transfer { id, debit: vendor, credit: buyer, amount, ledger: 978, code: 1, ..Transfer::default() }
+    };
+    let held = Transfer { id: TransferId(8), ..in_slot(0, 1) };
+    let release = ReleaseHold { id: in_slot(0, 1).id, pending: held.id, debit: vendor, credit: buyer };
+    let naming = Naming { ledgers: vec![978], ..parse::<TxnName>("release").into() };
+    for transaction in [
+        Transaction::of_chain(vec![Operation::Hold(PlaceHold { transfer: held, timeout: None })]),
+        Transaction::new(TransferId(0), Vec::new(), vec![Operation::Release(release)]).named(naming),
+        Transaction::new(TransferId(9), Vec::new(), vec![Operation::Transfer(in_slot(1, 100))]),
+    ] {
+        assert_eq!(cluster.block_on(cluster.client.transact(&transaction, None)).status, Status::Committed);
+    }
+    let too_large: Vec<_> = (2..REVERSALS_LIMIT + 2).map(|slot| in_slot(slot, 1 << 40)).collect();
+    let results = cluster.block_on(cluster.client.transfers(&too_large, None));
+    assert!(results.iter().all(|result| result.status == Status::Rejected(Reason::ExceedsCredits)));
+    caller.expect("disputed", &pay("buyer vendor 9.00"), "9.00");
+    let reversed = || {
+        let details = cluster.block_on(books.get(&parse("disputed"), None)).unwrap();
+        texts(details.reversed.into_iter().flatten()) + " " + &texts(details.reversals)
+    };
+    assert_eq!(reversed(), "0.00 ");
+    caller.expect("chargeback", &Payment { force: true, ..reverse("disputed", "") }, "9.00");
+    assert_eq!(reversed(), "9.00 chargeback");
 }
 
 fn record(caller: &BlockingBooks<'_>, name: &str) -> drachma_protocol::model::Record {

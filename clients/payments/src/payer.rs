@@ -133,6 +133,12 @@ impl<'a> Payer<'a> {
         }
     }
 
+    /// The digest that the request leaves in its [record](Record::request_digest), whatever its name. `None` while the
+    /// payer still asks for ledgers, time zones or the earlier payment.
+    pub fn request_digest(&self) -> Option<[u8; 32]> {
+        if let Stage::Planned(attempt, _) = &self.stage { Some(attempt.plan.request_digest()) } else { None }
+    }
+
     /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
     /// ended. An answer that does not fit the question ends it as [`Error::Unknown`].
     pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {

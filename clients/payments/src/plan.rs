@@ -70,6 +70,7 @@ pub(crate) struct PaymentPlan {
     // The indexes of the steps that sweep.
     sweeps: Vec<usize>,
     is_full_reversal: bool,
+    is_forced: bool,
     slots: Vec<ReversalSlots>,
     creations: Vec<NewAccount>,
     labels: Vec<Label>,
@@ -197,6 +198,7 @@ impl PaymentPlan {
             inherited_keys: Vec::new(),
             sweeps: Vec::new(),
             is_full_reversal: matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }),
+            is_forced: payment.force,
             slots: Vec::new(),
             creations: Vec::new(),
             labels: Vec::new(),
@@ -388,6 +390,10 @@ impl PaymentPlan {
         sha256(&bytes)
     }
 
+    pub(crate) fn request_digest(&self) -> [u8; 32] {
+        self.note.digest
+    }
+
     /// Whether it updates an account or forces a transfer.
     pub(crate) fn has_updates(&self) -> bool {
         !self.updates.is_empty()
@@ -465,7 +471,7 @@ impl PaymentPlan {
             step.amount = if self.is_full_reversal { left } else { step.amount };
             if step.amount > left {
                 rejection.get_or_insert(ClientRejection { reason: Reason::ExceedsReversible, step: Some(index) });
-            } else if step.amount > 0 && slots.count >= REVERSALS_LIMIT {
+            } else if (1..left).contains(&step.amount) && !self.is_forced && slots.count >= REVERSALS_LIMIT {
                 rejection.get_or_insert(ClientRejection { reason: Reason::TooLarge, step: Some(index) });
             }
         }

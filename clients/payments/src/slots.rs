@@ -2,6 +2,11 @@
 //!
 //! Each transfer has a numbered sequence of derived ids, its *slots*. A reversal reads the used ones, and posts under
 //! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
+//!
+//! Any writer of the ledger can compute these ids, even before the payment exists, and use them for anything. So a taken
+//! slot proves nothing by itself. It counts only if the engine has marked it as a reversal, which takes the permission
+//! `Refund`, and if its posting has moved money back between the payment's accounts. Every other slot is passed over,
+//! and counts towards no limit. An amount is never assumed.
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
@@ -14,13 +19,13 @@ use crate::error::Error;
 use crate::note::NoteStep;
 use crate::question::UNKNOWN;
 
-/// Maximum number of reversals of one transfer. Each further one reads them all. Slots that raw clients have used for
-/// anything else do not count, or they could get a refund rejected.
+/// Maximum number of partial refunds of one transfer, because each further one reads them all. A chargeback, or a refund
+/// of all that is left, is exempt. Otherwise a payee could prevent both by refunding a cent this many times.
 pub const REVERSALS_LIMIT: u32 = 1000;
 /// The number of slots of each transfer in the first read.
 const FIRST_READ_SLOTS: u32 = 2;
 /// Each later read is four times as large, up to this many slots.
-const MAX_READ_SLOTS: u32 = 128;
+const MAX_READ_SLOTS: u32 = 1024;
 
 /// The reversals of one posted transfer, as far as they have been read.
 #[derive(Clone, Debug)]
@@ -41,7 +46,7 @@ pub(crate) struct ReversalSlots {
     pub(crate) next: u32,
     /// The transactions of the reversals, with their dates.
     pub(crate) by: Vec<(Date, TxnId)>,
-    /// The transfers that have committed in the slots, as far as a proof can state them.
+    /// The transfers that the engine has marked as reversals, as far as a proof can state them.
     earlier: Vec<Transfer>,
 }
 
@@ -66,30 +71,26 @@ impl ReversalSlots {
 
     /// Whether a further slot could matter.
     pub(crate) fn is_open(&self) -> bool {
-        self.reversed < self.cap && self.count < REVERSALS_LIMIT
+        self.reversed < self.cap
     }
 
     pub(crate) fn id(&self, slot: u32) -> TxnId {
         TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
     }
 
-    /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
+    /// Counts the outcome of the slot `next`, if it is a reversal of this transfer.
     pub(crate) fn take(&mut self, used: &IdRecord) {
         let id = self.id(self.next).id;
         self.next += 1;
-        if used.outcome == Outcome::Committed && self.earlier.len() < PROOF_SLOTS_LIMIT {
-            self.earlier.extend(used.transfer);
+        let posted = used.transfer.filter(|_| used.is_reversal);
+        if self.earlier.len() < PROOF_SLOTS_LIMIT {
+            self.earlier.extend(posted);
         }
-        let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
-        let amount = match used.transfer {
+        let amount = match posted {
             _ if planted!(Bug::CancelledSlotCounts) && used.outcome != Outcome::Committed => self.cap,
-            _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
             Some(transfer) if (transfer.id, transfer.debit, transfer.credit) == (id, self.debit, self.credit) => {
                 transfer.amount
             }
-            // A named transaction has used the slot, but its transfer is unknown. Assume a full reversal: paying back
-            // too little can be repaired, paying twice cannot.
-            None if is_named => self.cap,
             _ => return,
         };
         self.reversed = planted!(Bug::ReversalIgnoresSlot => amount, else self.reversed.saturating_add(amount));
@@ -145,7 +146,9 @@ impl SlotScan {
         all: &mut [ReversalSlots],
         found: &[Option<IdRecord>],
     ) -> Result<Option<SlotScan>, Error> {
-        if found.len() != self.open.len() * self.count as usize {
+        // Passing over a reversal whose amount is unknown could pay it again.
+        let lacks_amount = found.iter().flatten().any(|used| used.is_reversal && used.transfer.is_none());
+        if lacks_amount || found.len() != self.open.len() * self.count as usize {
             return Err(UNKNOWN);
         }
         let mut windows = found.chunks(self.count as usize);

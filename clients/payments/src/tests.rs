@@ -142,15 +142,15 @@ fn see(inputs: &mut PlanInputs, earlier: &Transaction) {
     for transfer in earlier.transfers() {
         let slots = inputs.slots.iter_mut().find(|leg| leg.id(leg.next) == transfer.into()).unwrap();
         let record = Record::of(earlier, Decision::of(None, Date(7))).unwrap();
-        assert!(slots.next == 0 || record.earlier_reversals().contains(&slots.id(slots.next - 1)));
-        slots.take(&IdRecord { transaction, ..used(Outcome::Committed, Some(*transfer)) });
+        assert!((0..slots.next).all(|slot| record.earlier_reversals().contains(&slots.id(slot))));
+        slots.take(&IdRecord { transaction, is_reversal: true, ..used(Outcome::Committed, Some(*transfer)) });
     }
 }
 
 /// The record of a transfer id that has been used.
 fn used(outcome: Outcome, transfer: Option<Transfer>) -> IdRecord {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
-    IdRecord { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None }
+    IdRecord { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None, is_reversal: false }
 }
 
 /// The code and the field of a refusal, as text. Panics on any other result.
@@ -394,25 +394,46 @@ fn reversals_share_slots_and_never_exceed_their_payment() {
 fn a_slot_that_holds_no_reversal_is_skipped() {
     let plan = plan("r", &reverse("p", ""), Some(&made("p", &pay("alice bob 20.00"), None)));
     let genuine = *sent(&plan, |_| {}).transfers().next().unwrap();
+    let transaction = Some(TxnId { id: TransferId(2), first: AccountId::name_home(ShardId(0)) });
+    let in_named = |transfer| IdRecord { transaction, ..used(Outcome::Committed, transfer) };
     for other in [
         used(Outcome::Rejected(Reason::Cancelled), None),
         used(Outcome::Committed, None),
-        used(Outcome::Committed, Some(Transfer { credit: AccountId(9), ..genuine })),
-        IdRecord { state: Some(PendingState::Open), ..used(Outcome::Committed, Some(genuine)) },
+        used(Outcome::Committed, Some(genuine)),
+        // A release, a capture and a hold.
+        in_named(None),
+        in_named(Some(genuine)),
+        IdRecord { state: Some(PendingState::Open), ..in_named(Some(genuine)) },
+        IdRecord { is_reversal: true, ..in_named(Some(Transfer { credit: AccountId(9), ..genuine })) },
     ] {
         let next = *sent(&plan, |inputs| inputs.slots[0].take(&other)).transfers().next().unwrap();
         assert!(next.id != genuine.id && next.amount == 2000);
     }
+}
 
-    // Only real reversals count towards the limit.
-    assert_eq!(shown(stored(&sent(&plan, |inputs| inputs.slots[0].count = REVERSALS_LIMIT))), "too_large /amounts/0");
-    let cancelled = used(Outcome::Rejected(Reason::Cancelled), None);
-    let past = sent(&plan, |inputs| {
-        for _ in 0..=REVERSALS_LIMIT {
-            inputs.slots[0].take(&cancelled);
-        }
-    });
-    assert_eq!(past.transfers().count(), 1, "no number of cancelled slots gets it rejected");
+#[test]
+fn no_number_of_taken_slots_blocks_a_chargeback() {
+    let paid = made("p", &pay("alice bob 20.00"), None);
+    // Every slot up to the limit is cancelled, or has a refund of one cent.
+    let after = |is_reversal: bool, payment: Payment| {
+        let transaction = sent(&plan("r", &payment, Some(&paid)), |inputs| {
+            let slots = &mut inputs.slots[0];
+            for slot in 0..REVERSALS_LIMIT {
+                let TxnId { id, first: debit } = slots.id(slot);
+                let credit = parse::<AccountName>("alice").account(978);
+                let cent = Transfer { id, debit, credit, amount: 1, ..Transfer::default() };
+                let refund = IdRecord { is_reversal, ..used(Outcome::Committed, Some(cent)) };
+                slots.take(&if is_reversal { refund } else { used(Outcome::Rejected(Reason::Cancelled), None) });
+            }
+            assert!(slots.is_open(), "later slots may have reversals, too");
+        });
+        shown(stored(&transaction))
+    };
+    assert_eq!(after(false, reverse("p", "1.00")), "Reversed bob alice 1.00");
+    assert_eq!(after(true, reverse("p", "1.00")), "too_large /amounts/0");
+    assert_eq!(after(true, Payment { force: true, ..reverse("p", "1.00") }), "Reversed bob alice 1.00");
+    assert_eq!(after(true, reverse("p", "")), "Reversed bob alice 10.00");
+    assert_eq!(after(true, Payment { force: true, ..reverse("p", "10.01") }), "exceeds_reversible /amounts/0");
 }
 
 #[test]

@@ -215,6 +215,7 @@ mod tests {
                 state,
                 blame: None,
                 transaction: None,
+                is_reversal: false,
             }
         };
         let open = Some(PendingState::Open);

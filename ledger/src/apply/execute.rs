@@ -21,6 +21,7 @@ use crate::meter::LoadSample;
 use crate::shards::AccountRef;
 use crate::shards::accounts::AccountLookup;
 use crate::shards::evaluate::{nested_operations, swapped};
+use crate::shards::own;
 use crate::shards::post::LocalPosting;
 use crate::shards::scope::ShardScope;
 use crate::state::LedgerState;
@@ -51,7 +52,8 @@ impl LedgerState {
 
         // Record the operations that have their own ids, so that they cannot run again outside this transaction.
         for (named, operation) in nested_operations(self.shards.scope(listed), txn, transaction) {
-            self.record_outcome(named, Some(operation.digest()), None, stamp);
+            let checksum = self.history.record_nested(named, operation, stamp);
+            own::count_outcome(&mut self.shards, named, checksum);
         }
         Footprint::of(txn, transaction, local)
     }

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{
-    ContentDigest, Decision, Outcome, OutcomeChange, Reason, Rejection, RejectionCause, Transfer, checksum,
+    ContentDigest, Decision, Operation, Outcome, OutcomeChange, Reason, Rejection, RejectionCause, Transfer, checksum,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Moment, Timestamp};
@@ -80,9 +80,12 @@ pub(crate) struct OutcomeRow {
     pub(crate) blame: Option<RejectionCause>,
     /// For the commit of a transaction with operations, unless it comes from a backup.
     pub(crate) footprint: Option<Footprint>,
+    /// Whether it is the commit of a transfer within a named transaction, which is the form of every reversal. The
+    /// digest cannot tell that from a hold or a release under the same id.
+    pub(crate) is_reversal: bool,
 }
 wire_struct!(OutcomeRow {
-    digest, matches_any, outcome, at, within, posted, records, by, is_pinned, period; blame, footprint
+    digest, matches_any, outcome, at, within, posted, records, by, is_pinned, period; blame, footprint, is_reversal
 });
 
 impl OutcomeRow {
@@ -194,8 +197,20 @@ impl History {
         footprint: Option<Footprint>,
         stamp: Stamp,
     ) -> u128 {
+        let row = OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) };
+        self.record_row(txn, row, record)
+    }
+
+    /// Records the commit of an operation under its own id. Returns the [checksum].
+    pub(crate) fn record_nested(&mut self, own_id: TxnId, operation: &Operation, stamp: Stamp) -> u128 {
+        let is_reversal = stamp.txn.first.is_name_home() && matches!(operation, Operation::Transfer(_));
+        let row = OutcomeRow { is_reversal, ..new_row(self, own_id, Some(operation.digest()), None, stamp) };
+        self.record_row(own_id, row, None)
+    }
+
+    fn record_row(&mut self, txn: TxnId, row: OutcomeRow, record: Option<&EncodedRecord>) -> u128 {
         assert_open(self, txn);
-        let with_id = (txn, OutcomeRow { footprint, ..new_row(self, txn, digest, rejection, stamp) });
+        let with_id = (txn, row);
         push(self, &with_id);
         let (_, row) = with_id;
         let sum = checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.to_change(txn, None));
@@ -289,6 +304,7 @@ fn new_row(
         period: 0,
         blame,
         footprint: None,
+        is_reversal: false,
     }
 }
 
@@ -312,7 +328,7 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
         .put(
             &(row.digest.checksum() ^ details ^ (u128::from(row.records) << 64 | u128::from(row.period))).to_be_bytes(),
         )
-        .put(&[tag, u8::from(row.matches_any) | u8::from(row.is_pinned) << 1])
+        .put(&[tag, u8::from(row.matches_any) | u8::from(row.is_pinned) << 1 | u8::from(row.is_reversal) << 2])
         .put(&row.at.date.0.to_be_bytes())
         .put(&row.at.timestamp.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())

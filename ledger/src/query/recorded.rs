@@ -59,12 +59,17 @@ impl Page<'_> {
     }
 }
 
-/// The first record of an id whose account is here.
-pub(super) fn one(view: LedgerView<'_>, txn: TxnId, row_budget: &mut usize) -> Option<IdRecord> {
-    match view.state.history.find(txn)? {
-        StoredOutcome::Posted(row) => Some(record_for_posting(txn, &row.posted)),
-        StoredOutcome::Row(row) => records_for_outcome(view, txn, &row, row_budget).first().copied(),
-    }
+/// The first record of an id whose account is here, as far as the user may see it.
+pub(super) fn one(view: LedgerView<'_>, txn: TxnId, by: &Grant, row_budget: &mut usize) -> Option<IdRecord> {
+    let record = match view.state.history.find(txn)? {
+        StoredOutcome::Posted(row) => record_for_posting(txn, &row.posted),
+        StoredOutcome::Row(row) => *records_for_outcome(view, txn, &row, row_budget).first()?,
+    };
+    // A transaction under this id may have posted in another ledger. The id must not look free because of that, or a
+    // reversal would try it for ever.
+    let without_transfer = IdRecord { transfer: None, ..record };
+    let access = AccessCheck::single_group(view.state, by);
+    [record, without_transfer].into_iter().find(|record| access.sees(record))
 }
 
 /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
@@ -119,7 +124,8 @@ pub(super) fn all(
 fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize) -> Vec<IdRecord> {
     let outcome = row.outcome;
     let at = row.at.date;
-    let alone = IdRecord { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
+    let OutcomeRow { blame, within: transaction, is_reversal, .. } = *row;
+    let alone = IdRecord { txn, outcome, at, transfer: None, state: None, blame, transaction, is_reversal };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
@@ -146,7 +152,7 @@ fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_b
         // Compare the transaction, too: another one may have derived the same id for a posting.
         let is_own = TxnId::from(&posted.transfer) == txn && posted.transaction == row.within;
         if posted.transaction == Some(txn) || is_own {
-            records.push(record_for_posting(txn, &posted));
+            records.push(IdRecord { is_reversal, ..record_for_posting(txn, &posted) });
         }
         if posted.transaction.is_none() {
             break;
@@ -178,5 +184,6 @@ fn record_for_posting(txn: TxnId, posted: &PostedTransfer) -> IdRecord {
         state: None,
         blame: None,
         transaction,
+        is_reversal: false,
     }
 }

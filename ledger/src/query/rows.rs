@@ -11,7 +11,6 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::holds;
 use super::read::{LedgerQueryResult, lookup};
-use crate::access::AccessCheck;
 use crate::admission::locks::Lock;
 use crate::history::outcomes::OutcomeWithId;
 use crate::history::transitions;
@@ -62,11 +61,7 @@ pub(super) fn read(
             None => RecordReply::Absent,
         }),
         Operation::ReadHold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
-        Operation::Outcome(txn) => Reply::Recorded(
-            super::recorded::one(view, txn, &mut left)
-                .filter(|record| AccessCheck::single_group(state, by).sees(record))
-                .map(Box::new),
-        ),
+        Operation::Outcome(txn) => Reply::Recorded(super::recorded::one(view, txn, by, &mut left).map(Box::new)),
         _ if found == AccountLookup::NotFound => Reply::Label(None),
         _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };

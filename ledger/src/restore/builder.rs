@@ -7,6 +7,7 @@ use drachma_protocol::ids::{GroupId, ShardId, Slot, TxnId};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::model::{
     Change, ChangeContent, Checksums, Outcome, OutcomeChange, PostedTransfer, Posting, PostingKind, Reason, Sides,
+    Transfer,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
@@ -138,18 +139,20 @@ impl GroupBuilder {
     }
 
     fn add_changes(&mut self, changes: &[Change]) -> Result<(), RestoreFault> {
+        let mut named = NamedPostings::default();
         for batch in changes.chunks(LOOKUP_BATCH) {
             let ids: SmallVec<[TxnId; LOOKUP_BATCH]> = batch.iter().filter_map(decided_id).collect();
             self.state.history.posted().warm_for_lookup(&ids);
             self.state.history.outcomes().warm_for_lookup(&ids);
             for change in batch {
-                self.add_change(change)?;
+                named.add(change);
+                self.add_change(change, &named)?;
             }
         }
         Ok(())
     }
 
-    fn add_change(&mut self, change: &Change) -> Result<(), RestoreFault> {
+    fn add_change(&mut self, change: &Change, named: &NamedPostings) -> Result<(), RestoreFault> {
         let LedgerState { history, users, .. } = &mut self.state;
         if let Some(id) = decided_id(change)
             && history.find(id).is_some()
@@ -164,7 +167,7 @@ impl GroupBuilder {
                 return Err(RestoreFault::SecondOutcome(decided.id));
             }
             ChangeContent::Outcome(decided) => {
-                outcomes::import(history, decided.id, outcome_row(decided, stamp), decided.record.as_ref());
+                outcomes::import(history, decided.id, outcome_row(decided, named, stamp), decided.record.as_ref());
             }
             ChangeContent::Transition(transition) => {
                 let transition = (**transition).clone();
@@ -310,7 +313,36 @@ fn posted_row(&Posting { transfer, sides, kind }: &Posting, stamp: Stamp) -> Pos
     }
 }
 
-fn outcome_row(decided: &OutcomeChange, stamp: Stamp) -> OutcomeRow {
+/// The transfers that the current transaction has posted, if it has a name. A backup does not say which outcomes are
+/// reversals, but it has a transaction's postings right before its outcomes.
+#[derive(Default)]
+struct NamedPostings {
+    txn: TxnId,
+    transfers: Vec<Transfer>,
+}
+
+impl NamedPostings {
+    fn add(&mut self, change: &Change) {
+        if change.txn != self.txn {
+            self.txn = change.txn;
+            self.transfers.clear();
+        }
+        if let ChangeContent::Posted(posting) = &change.what
+            && change.txn.first.is_name_home()
+        {
+            self.transfers.push(posting.transfer);
+        }
+    }
+
+    /// Whether an outcome is that of one of the transfers. A capture is posted, too, but has another digest.
+    fn include(&self, decided: &OutcomeChange) -> bool {
+        let is_own =
+            |transfer: &Transfer| TxnId::from(transfer) == decided.id && Some(transfer.digest()) == decided.digest;
+        self.transfers.iter().any(is_own)
+    }
+}
+
+fn outcome_row(decided: &OutcomeChange, named: &NamedPostings, stamp: Stamp) -> OutcomeRow {
     OutcomeRow {
         digest: decided.digest.unwrap_or_default(),
         matches_any: decided.digest.is_none(),
@@ -324,5 +356,6 @@ fn outcome_row(decided: &OutcomeChange, stamp: Stamp) -> OutcomeRow {
         period: PERIOD.number,
         blame: decided.blame,
         footprint: None,
+        is_reversal: named.include(decided),
     }
 }

@@ -3,14 +3,16 @@
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
 use drachma_protocol::model::Permission::{self, Authors, Backup, Control, Force, Issue, Open, Pay, Read, Refund};
 use drachma_protocol::model::{
-    CaptureHold, ChangeFilter, Condition, Flags, Key, Naming, Operation, PlaceHold, Put, RecordReply, RefundProof,
-    RefundedLeg, Transaction, TxnName, Update, UserRole, Value, reversal_id,
+    CaptureHold, ChangeFilter, Condition, Flags, IdRecord, Key, Naming, Operation, PlaceHold, Put, RecordReply,
+    RefundProof, RefundedLeg, ReleaseHold, Reply, Transaction, TxnName, Update, UserRole, Value, reversal_id,
 };
 use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::to_vec;
 
-use super::keys::{CrossGroupTxn, pay, transaction_of};
+use super::keys::{CrossGroupTxn, at_least, pay, transaction_of, when};
 use super::names::{name, name_in, named, record, run, send, user};
 use super::*;
+use crate::LedgerQueryResult;
 
 const DENIED: TransferResult = TransferResult::Denied;
 const BANK: u128 = 101;
@@ -177,13 +179,84 @@ fn first_metadata_never_waits_while_another_transaction_could_create_its_account
     assert_eq!(vote(&manager), []);
 }
 
+/// The record of the id in a slot, as a user gets it.
+fn slot_record(fixture: &LedgerFixture, slot: u32, by: &Grant) -> Option<IdRecord> {
+    match fixture.ledger.query(&[Operation::Outcome(TxnId::from(&back(slot, 1)))], by) {
+        LedgerQueryResult::Ready(found) => match &found[0].reply {
+            Reply::Recorded(record) => record.as_deref().copied(),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
-fn a_slot_that_cannot_be_verified_leaves_the_refund_to_a_poster() {
+fn no_use_of_its_slots_counts_as_a_refund_or_prevents_one() {
     let mut fixture = paid();
-    fixture.committed(&transaction_of(back(0, 1).id.0, &[pay(BANK, 1, 1), pay(BANK, 1, 4)]));
-    let second = refund(1, &name(0), claim(1, &[]), back(1, 5));
-    assert_eq!(send(&mut fixture, &with(&[Refund]), &second).result, DENIED);
-    assert_eq!(send(&mut fixture, &with(&[Refund, Pay, Issue]), &second).result, COMMITTED);
+    let payee = with(&[Pay, Issue]);
+    let hold = |slot| Operation::Hold(PlaceHold { transfer: back(slot, 1), timeout: None });
+    let Transfer { debit, credit, .. } = back(0, 1);
+    let release = ReleaseHold { id: back(2, 1).id, pending: back(0, 1).id, debit, credit };
+    let capture = CaptureHold { id: back(3, 1).id, pending: back(1, 1).id, debit, credit, ..CaptureHold::default() };
+    for transaction in [
+        named(&name(1), &[], &[hold(0), hold(1)]),
+        named(&name(2), &[], &[Operation::Release(release), Operation::Capture(capture.into())]),
+        transaction_of(7, &[Operation::Transfer(back(4, 1)), pay(1, BANK, 1)]),
+        transaction_of(back(5, 1).id.0, &[pay(BANK, 1, 1), pay(BANK, 1, 4)]),
+    ] {
+        assert_eq!(send(&mut fixture, &payee, &transaction).result, COMMITTED);
+    }
+    assert_eq!(fixture.transfer(back(6, 5)), Some(COMMITTED));
+    assert_eq!(fixture.transfer(back(7, 0)), Some(rejected(Reason::ZeroAmount)));
+    fixture.run_one(cancel(back(8, 1)));
+
+    let clerk = with(&[Refund]);
+    for slot in 0..9 {
+        assert_eq!(slot_record(&fixture, slot, &clerk).map(|used| used.is_reversal), Some(false), "slot {slot}");
+    }
+    assert_eq!(send(&mut fixture, &clerk, &refund(3, &name(0), claim(9, &[]), back(9, 5))).result, COMMITTED);
+    let used = slot_record(&fixture, 9, &clerk).unwrap();
+    assert_eq!((used.is_reversal, used.transfer), (true, Some(back(9, 5))));
+    assert_eq!(send(&mut fixture, &clerk, &refund(4, &name(0), claim(10, &[]), back(10, 1))).result, DENIED);
+}
+
+#[test]
+fn a_slot_that_was_used_for_another_ledger_does_not_look_free() {
+    let mut fixture = paid();
+    fixture.create(&[102, 103].map(|id| NewAccount { ledger: 2, ..account(id, Flags::NONE) }));
+    let foreign = Operation::Transfer(Transfer { ledger: 2, ..move_money(0, 102, 103, 1) });
+    fixture.committed(&when(back(0, 1).id.0, &[at_least(BANK, 0)], &[foreign]));
+    assert!(slot_record(&fixture, 0, &Grant::UNRESTRICTED).unwrap().transfer.is_some());
+    let used = slot_record(&fixture, 0, &user(&[UserRole::Forcer], Some(1), None)).unwrap();
+    assert_eq!((used.outcome, used.transfer), (Outcome::Committed, None));
+}
+
+#[test]
+fn only_a_user_who_may_refund_can_post_what_counts_as_a_reversal() {
+    let mut fixture = paid();
+    let unproven = named(&name(1), &[], &[Operation::Transfer(back(0, 5)), pay(1, BANK, 5)]);
+    let payee = with(&[Pay, Issue]);
+    assert_eq!(send(&mut fixture, &payee, &unproven).result, DENIED);
+    assert_eq!(unproven.explain_denial(&payee), "u lacks the permission `refund`");
+    assert_eq!(send(&mut fixture, &with(&[Pay, Issue, Refund]), &unproven).result, COMMITTED);
+}
+
+#[test]
+fn a_note_refers_to_a_payment_only_with_the_right_to_follow_it_up() {
+    for (kind, needed) in [(2, Pay), (3, Pay), (4, Refund)] {
+        let mut fixture = paid();
+        let claiming = |own, conditions: &[Condition]| {
+            let end = [0x90, 0xc0, 0xc0, 0x90, 0xc0, 0xc2, 0xc0];
+            let note = [&[0x9b, 1, 0xc4, 32][..], &DIGEST, &[kind], &to_vec(&name(0)), &end].concat().into();
+            named(&name(own), conditions, &[]).named(Naming { note, ..name(own).into() })
+        };
+        let condition = [Condition::Committed(name(0))];
+        assert_eq!(send(&mut fixture, &with(&[Open]), &claiming(1, &condition)).result, DENIED);
+        assert_eq!(run(&mut fixture, &claiming(1, &[])).result, DENIED, "the payment might be another tenant's");
+        assert_eq!(send(&mut fixture, &with(&[needed]), &claiming(1, &condition)).result, COMMITTED);
+        let doomed = claiming(2, &[Condition::Never(Reason::NotReversible)]);
+        assert_eq!(send(&mut fixture, &with(&[Open]), &doomed).result, rejected(Reason::NotReversible));
+    }
 }
 
 #[test]

@@ -9,7 +9,8 @@ use drachma_protocol::ids::{ClusterId, ShardId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::model::{
-    AccountControls, Change, ChangeContent, ChangeFilter, Flags, Freeze, List, ListOf, Transition, Update,
+    AccountControls, Change, ChangeContent, ChangeFilter, Flags, Freeze, List, ListOf, Operation, Reply, Transition,
+    Update,
 };
 use drachma_protocol::stream::{ChangeWindow, ReaderStep, StreamReader, StreamRequest};
 use drachma_protocol::time::Timestamp;
@@ -21,7 +22,6 @@ use super::moving::move_shard;
 use super::names::{found, name, named, record, run};
 use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
-use crate::RESTORED_SLOT;
 use crate::backup::Replay;
 use crate::lsm::{MemoryDevice, MemoryFile, RowFile};
 use crate::restore::{
@@ -30,6 +30,7 @@ use crate::restore::{
 };
 use crate::snapshot::file::{self, LedgerSetup, SnapshotDevice, SnapshotName};
 use crate::snapshot::mirror::SnapshotCopy;
+use crate::{LedgerQueryResult, RESTORED_SLOT};
 
 const CUT: Timestamp = Timestamp(50_000);
 /// A file has 128 rows.
@@ -261,6 +262,31 @@ fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> Change
             }
             _ => panic!("every shard is there"),
         };
+    }
+}
+
+#[test]
+fn a_restore_tells_reversals_from_other_uses_of_an_id() {
+    let mut old = old_cluster();
+    let own = |id| Operation::Transfer(move_money(id, 1, 11, 1));
+    let ends = [capture_hold(4, (2, 1, 11), None), release_hold(5, (3, 1, 11))].map(|end| end.operations[0].clone());
+    for transaction in [
+        create_hold(2, 1, 11, 1, None),
+        create_hold(3, 1, 11, 1, None),
+        named(&name(0), &[], &[own(1), ends[0].clone(), ends[1].clone()]),
+        transaction_of(9, &[own(6)]),
+    ] {
+        old[0].0.committed(&transaction);
+    }
+    let is_reversal = |fixture: &LedgerFixture, id| {
+        let read = Operation::Outcome(TxnId { id: TransferId(id), first: AccountId(1) });
+        let LedgerQueryResult::Ready(found) = fixture.ledger.query(&[read], &Grant::UNRESTRICTED) else { panic!() };
+        let Reply::Recorded(Some(record)) = &found[0].reply else { panic!("{id} has no outcome") };
+        record.is_reversal && record.transfer.is_some()
+    };
+    let new = restored(OWNERS, &read(&mut old, ChangeFilter::ALL).rows);
+    for fixture in [&old[0].0, &new[0].0] {
+        assert_eq!([1, 2, 3, 4, 5, 6].map(|id| is_reversal(fixture, id)), [true, false, false, false, false, false]);
     }
 }
 

@@ -282,8 +282,8 @@ pub struct IdRecord {
     pub outcome: Outcome,
     /// The date of the outcome.
     pub at: Date,
-    /// The transfer that was posted or reserved under the id. `None` if it was rejected, or if the transaction posted
-    /// no transfers.
+    /// The transfer that was posted or reserved under the id. `None` if it was rejected, if the transaction posted
+    /// no transfers, or if the user may not read the transfer's ledger.
     pub transfer: Option<Transfer>,
     /// For a pending transfer: its current state.
     pub state: Option<PendingState>,
@@ -291,8 +291,11 @@ pub struct IdRecord {
     pub blame: Option<RejectionCause>,
     /// For an operation with its own id inside a transaction: that transaction.
     pub transaction: Option<TxnId>,
+    /// Whether a named transaction has posted a transfer under this id. That needs the permission `Refund`, so only
+    /// such a record in the [slot](super::reversal_id) of a payment counts as its reversal.
+    pub is_reversal: bool,
 }
-wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction });
+wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction, is_reversal });
 
 impl ListedRows {
     #[expect(clippy::len_without_is_empty, reason = "pages are counted, and an empty one is not the last")]

@@ -336,8 +336,8 @@ impl Operation {
 }
 
 impl Transaction {
-    /// The permissions that its operations need, as far as they are known without the state. The groups check that its
-    /// refunds are genuine, and that an account whose metadata it sets with `Open` alone is new.
+    /// The permissions that its operations and its note need, as far as they are known without the state. The groups
+    /// check that its refunds are genuine, and that an account whose metadata it sets with `Open` alone is new.
     #[inline]
     pub fn permissions(&self) -> Permissions {
         let created = LazyCell::new(|| self.creations().map(|new| new.id).collect::<BTreeSet<_>>());
@@ -347,10 +347,15 @@ impl Transaction {
         };
         let needed = self.operations.iter().enumerate().map(|(index, operation)| match operation {
             Operation::Transfer(transfer) if self.is_refund(index) => dated(Refund, transfer.effective_at),
+            // Its id may be that of a reversal, and it would then count as one.
+            Operation::Transfer(transfer) if self.naming.is_some() && operation.own_id().is_some() => {
+                transfer.permissions().with(Refund)
+            }
             Operation::Update(update) if is_first_metadata(update) => Permissions::NONE,
             _ => operation.permissions(),
         });
-        needed.fold(Permissions::NONE, Permissions::union)
+        let claimed = self.follow_up().map_or(Permissions::NONE, |claim| Permissions::of([claim.needs]));
+        needed.fold(claimed, Permissions::union)
     }
 
     /// Explains why it was denied to a user. The text follows from the request and the user's own rights alone, so it
@@ -365,6 +370,9 @@ impl Transaction {
         if !missing.is_empty() {
             let names: Vec<_> = missing.iter().map(|permission| format!("`{permission}`")).collect();
             return Some(format!("lacks the permission {}", names.join(" and the permission ")));
+        }
+        if self.forges_follow_up() {
+            return Some("may not refer to a payment in a note without the condition that it has committed".to_owned());
         }
         let access = if self.writes() { Write } else { Read };
         if !by.has(access) {

@@ -10,7 +10,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum
 
 use super::grant::{Grant, UserName};
 use super::name::{Label, TxnName};
-use super::operation::Operation;
+use super::operation::{Condition, Operation};
 use super::outcome::{Outcome, Reason};
 use super::permission::Permission;
 use super::refund::RefundProof;
@@ -125,7 +125,7 @@ pub struct Naming {
     /// accounts that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers
     /// see the record.
     pub ledgers: Vec<u32>,
-    /// Stored in the record. Nodes do not verify it.
+    /// Stored in the record. Nodes only check the right to [refer to a payment](Transaction::forges_follow_up) in it.
     pub note: Bytes,
     /// Which of its transfers are refunds. These need the permission `Refund` instead of `Pay`.
     pub refund: Option<Box<RefundProof>>,
@@ -135,6 +135,43 @@ wire_struct!(Naming { name, ledgers, note; refund });
 impl From<TxnName> for Naming {
     fn from(name: TxnName) -> Naming {
         Naming { name, ledgers: Vec::new(), note: Bytes::new(), refund: None }
+    }
+}
+
+/// A note's claim that its transaction captures, releases or reverses an earlier payment.
+///
+/// Receipts and events repeat the claim, even if the transaction moves no money. So it needs the same rights as a real
+/// capture, release or reversal of that payment.
+pub(super) struct FollowUp<'a> {
+    pub(super) needs: Permission,
+    /// The rest of the note, which begins with the name of the earlier payment.
+    rest: &'a [u8],
+}
+
+impl Transaction {
+    /// The claim in its note, unless it can only be rejected.
+    #[inline]
+    pub(super) fn follow_up(&self) -> Option<FollowUp<'_>> {
+        const CAPTURE: u8 = 2;
+        const RELEASE: u8 = 3;
+        const REVERSAL: u8 = 4;
+        let after_digest = self.naming.as_ref()?.note.strip_prefix(&NOTE_HEAD)?.get(WITHHELD_DIGEST.len()..)?;
+        let (kind, rest) = after_digest.split_first()?;
+        let needs = match *kind {
+            CAPTURE | RELEASE => Permission::Pay,
+            REVERSAL => Permission::Refund,
+            _ => return None,
+        };
+        let is_doomed = self.conditions.iter().any(|condition| matches!(condition, Condition::Never(_)));
+        (!is_doomed).then_some(FollowUp { needs, rest })
+    }
+
+    /// Whether its note refers to an earlier payment without the condition that this has committed. Only that condition
+    /// proves that the payment exists, and that the user may see it.
+    #[inline]
+    pub fn forges_follow_up(&self) -> bool {
+        let earlier = self.follow_up().and_then(|claim| TxnName::decode(&mut Reader::new(claim.rest)).ok());
+        earlier.is_some_and(|earlier| !self.conditions.contains(&Condition::Committed(earlier)))
     }
 }
 
@@ -182,6 +219,11 @@ impl Record {
         by.may_see(&self.name)
             && self.ledgers.iter().all(|ledger| by.has_in_ledger(Permission::Read, *ledger))
             && (!self.ledgers.is_empty() || !by.sees_all_names() || by.has_in_all_ledgers(Permission::Read))
+    }
+
+    /// The digest of the request in a payment's note, unless it was withheld.
+    pub fn request_digest(&self) -> Option<[u8; 32]> {
+        self.note.strip_prefix(&NOTE_HEAD)?.first_chunk().copied().filter(|digest| *digest != WITHHELD_DIGEST)
     }
 
     /// The same record without the digest in its note, which would confirm a guess of a value that was erased.

@@ -4,6 +4,9 @@
 //! reversals are with the account that pays back. So the client states both facts, and each group checks the one that
 //! it has. Neither fact can change, so neither needs a lock. Two refunds that state the same earlier reversals have
 //! the same id, and only one of them commits.
+//!
+//! Any writer can compute those ids, and use them up. So the group with the id marks an outcome as a
+//! [reversal](super::IdRecord::is_reversal), and both clients and proofs pass over all other outcomes.
 
 use sha2::{Digest, Sha256};
 
@@ -53,7 +56,7 @@ pub struct RefundedLeg {
     pub paid: u128,
     /// The slot from which the operation's id is derived. All slots before it have outcomes.
     pub slot: u32,
-    /// The transfers that have committed in those slots, in order.
+    /// The reversals in those slots, in order.
     pub earlier: Vec<Transfer>,
 }
 wire_struct!(RefundedLeg { operation, leg, paid, slot, earlier });

@@ -324,7 +324,16 @@ fn recorded() -> IdRecord {
     let state = Some(PendingState::Voided);
     let txn = TxnId::from(&transfer());
     let transfer = Some(transfer());
-    IdRecord { txn, outcome: Outcome::Committed, at, transfer, state, blame: None, transaction: None }
+    IdRecord {
+        txn,
+        outcome: Outcome::Committed,
+        at,
+        transfer,
+        state,
+        blame: None,
+        transaction: None,
+        is_reversal: false,
+    }
 }
 
 /// A request for the second page of an account's postings, newest first.

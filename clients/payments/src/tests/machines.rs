@@ -50,7 +50,7 @@ pub(super) fn end(mut payer: Payer<'_>, answer: DriverResponse) -> Result<Receip
 /// The record of the slot (the transfer id) that a reversal has used.
 fn taken(reversal: &Transaction) -> Option<IdRecord> {
     let transaction = Some(TxnId { id: reversal.id, first: AccountId::name_home(ShardId(0)) });
-    Some(IdRecord { transaction, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
+    Some(IdRecord { transaction, is_reversal: true, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
 }
 
 #[test]
@@ -156,6 +156,14 @@ fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     );
     assert_eq!(loser.on_answer(Ok(DriverResponse::Outcomes(vec![None; 8]))), None);
     assert_eq!(shown(stored(&sending(&loser))), "Reversed bob alice 5.00");
+}
+
+#[test]
+fn the_amount_of_a_reversal_is_never_assumed() {
+    let paid = made("p", &pay("alice bob 20.00"), None);
+    let unread = IdRecord { is_reversal: true, ..used(Outcome::Committed, None) };
+    let payer = payer("r", reverse("p", ""), [found(&paid), euros()]);
+    assert_eq!(end(payer, DriverResponse::Outcomes(vec![Some(unread), None])), Err(UNKNOWN));
 }
 
 #[test]

@@ -366,7 +366,16 @@ async fn cancel_and_lookup_fail_if_the_id_committed_under_another_account() {
         let at = Date(5);
         let transfer = Some(paid);
         if id == TransferId(2) {
-            vec![IdRecord { txn, outcome, at, transfer, state: None, blame: None, transaction: None }]
+            vec![IdRecord {
+                txn,
+                outcome,
+                at,
+                transfer,
+                state: None,
+                blame: None,
+                transaction: None,
+                is_reversal: false,
+            }]
         } else {
             Vec::new()
         }

@@ -106,6 +106,9 @@ fn needs_of(transaction: &Transaction, index: usize) -> Vec<Permission> {
     let is_new = |update: &Update| transaction.creations().any(|new| new.id == update.account);
     match &transaction.operations[index] {
         Operation::Transfer(transfer) if transaction.is_refund(index) => dated(Refund, transfer.effective_at),
+        Operation::Transfer(transfer) if transaction.naming.is_some() && transfer.id.0 != 0 => {
+            [dated(Pay, transfer.effective_at), vec![Refund]].concat()
+        }
         Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
             dated(Pay, transfer.effective_at)
         }
