@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use drachma_client::books::{AccountUpdate, Amount, Bound, Check, Create, Leg, Measure, Payment, Quantity, Write};
-use drachma_protocol::model::Transfer;
+use drachma_protocol::model::{Key, Transfer};
+use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::hex::to_hex;
 
 /// The content of a transfer in a scenario, without its id.
@@ -19,8 +20,25 @@ pub(crate) fn of_transfer(transfer: &Transfer) -> String {
     text
 }
 
-/// The content of a named transaction. Files have no captures, releases or reversals, so the action is left out.
+/// The whole content of a named transaction. Store a hash of it only if it equals the [`permanent`] content.
 pub(crate) fn of_payment(payment: &Payment) -> String {
+    describe(payment, Erasable::Included)
+}
+
+/// The content of a named transaction without the parts that can be erased: values of keys, their names after the first
+/// `/`, and the metadata of accounts. If it had any, the text differs from the whole content of every transaction.
+pub(crate) fn permanent(payment: &Payment) -> String {
+    describe(payment, Erasable::Omitted)
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Erasable {
+    Included,
+    Omitted,
+}
+
+/// Files have no captures, releases or reversals, so the action is left out.
+fn describe(payment: &Payment, erasable: Erasable) -> String {
     // Every field is listed, so that a new one does not compile until it is either added here or left out on purpose.
     let Payment {
         action: _,
@@ -57,14 +75,16 @@ pub(crate) fn of_payment(payment: &Payment) -> String {
     }
     for AccountUpdate { ledger, account, frozen, overdraft_limit, metadata } in update {
         let limit = overdraft_limit.map(shortest).unwrap_or_default();
-        text += &format!("update {ledger} {account} {} {limit};{}", to_hex(frozen), pairs(metadata));
+        let is_omitted = erasable == Erasable::Omitted && !metadata.is_empty();
+        let metadata = if is_omitted { "with metadata;".to_owned() } else { pairs(metadata) };
+        text += &format!("update {ledger} {account} {} {limit};{metadata}", to_hex(frozen));
     }
-    text.extend(conditions.iter().map(condition));
-    text.extend(writes.iter().map(write));
+    text.extend(conditions.iter().map(|check| condition(check, erasable)));
+    text.extend(writes.iter().map(|change| write(change, erasable)));
     text
 }
 
-fn condition(condition: &Check) -> String {
+fn condition(condition: &Check, erasable: Erasable) -> String {
     let compared = |Bound { ledger, account, measure, amount }: &Bound| {
         let measure = match measure {
             Measure::Balance => "balance",
@@ -76,18 +96,26 @@ fn condition(condition: &Check) -> String {
     match condition {
         Check::AtLeast(bound) => format!("at_least {};", compared(bound)),
         Check::AtMost(bound) => format!("at_most {};", compared(bound)),
-        Check::Is(value) => format!("is {};", to_hex(value)),
-        Check::IsNot(value) => format!("is_not {};", to_hex(value)),
+        Check::Is(is) => format!("is {};", key_use(&is.key, is, erasable)),
+        Check::IsNot(is) => format!("is_not {};", key_use(&is.key, is, erasable)),
         Check::Committed(name) => format!("committed {name};"),
     }
 }
 
-fn write(write: &Write) -> String {
+fn write(write: &Write, erasable: Erasable) -> String {
     match write {
-        Write::Put(put) => format!("put {};", to_hex(put)),
-        Write::Delete(key) => format!("delete {};", to_hex(key)),
-        Write::Append(put) => format!("append {};", to_hex(put)),
-        Write::Add(add) => format!("add {};", to_hex(add)),
+        Write::Put(put) => format!("put {};", key_use(&put.key, put, erasable)),
+        Write::Delete(key) => format!("delete {};", key_use(key, key, erasable)),
+        Write::Append(put) => format!("append {};", key_use(&put.key, put, erasable)),
+        Write::Add(add) => format!("add {};", key_use(&add.key, add, erasable)),
+    }
+}
+
+/// A key with its operand, which together are `whole`; or only the permanent part of the key.
+fn key_use(key: &Key, whole: &impl Encode, erasable: Erasable) -> String {
+    match erasable {
+        Erasable::Included => to_hex(whole),
+        Erasable::Omitted => format!("under {} {}", key.part().len(), key.part().escape_ascii()),
     }
 }
 

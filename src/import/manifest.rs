@@ -10,13 +10,13 @@
 //! The pages of the list are the notes of transactions without operations, named `RUN:manifest:1`, `RUN:manifest:2` and
 //! so on. A name gets one record for good, so of two concurrent runs only one writes a page, and the other must check
 //! it before it continues. Unlike keys, records cannot be deleted, and need no right that the payments do not need.
-//! They cannot be erased either, so a page has only line numbers, hashes, and names, which are stored anyway.
+//! They cannot be erased either, so a page has only line numbers, names, and hashes of content that is permanent anyway.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use drachma_admin::count;
-use drachma_client::books::{Books, Code, TxnName};
+use drachma_client::books::{Books, Code, Date, TxnName};
 use drachma_client::{ChangesError, Status};
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Condition, Naming, Outcome, Reason, RecordReply, Transaction};
@@ -33,7 +33,7 @@ const PAGE_BYTES: usize = 64 * 1024;
 /// The number of rows that a refusal names.
 const ROWS_SHOWN: usize = 20;
 /// A run may give its rows a very short deadline, but cannot start without its manifest.
-const MIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDED_RIGHTS: &str = "the user needs the permission pay and a prefix of names; see `drachma access whoami`";
 /// The delay after a concurrent run has taken the name of a page.
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(20);
@@ -58,6 +58,13 @@ impl ManifestEntry {
             None if self.is_named => format!("{run_id}:{:032x}", self.fingerprint),
             None => TransferId(self.fingerprint).to_string(),
         }
+    }
+
+    /// The name of a named row.
+    pub(crate) fn txn_name(&self, run_id: &str) -> Result<TxnName, Failure> {
+        self.name(run_id).parse().map_err(|_| {
+            Failure::usage("--run-id begins the name of each payment, so it must not begin with `.` or `:`")
+        })
     }
 
     pub(super) fn encode(&self) -> String {
@@ -117,19 +124,7 @@ enum Gap {
 /// Exit status 2 if a row has changed or is missing, 1 if the user lacks a right, 3 if a request takes longer than
 /// `timeout`.
 pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Duration) -> Result<(), Failure> {
-    let timeout = timeout.max(MIN_TIMEOUT);
-    let mut manifest = Manifest {
-        books,
-        run,
-        timeout,
-        prefix: name_prefix(books, run.id, timeout).await?,
-        next_page: 1,
-        last_page: None,
-        revisions: 0,
-        is_complete: false,
-        is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
-    };
-
+    let mut manifest = Manifest::open(books, run, timeout).await?;
     manifest.check_new_pages().await?;
 
     // Before adding rows to an existing run, make sure that it has sent none that the manifest lacks.
@@ -156,6 +151,25 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
         return Ok(());
     }
     manifest.markers().write(manifest.revisions).await.map_err(|status| manifest.not_started(status))
+}
+
+/// Where and when the manifest has listed a row.
+pub(super) struct Listing {
+    pub(super) line: usize,
+    pub(super) at: Date,
+}
+
+/// The rows that a run's manifest has so far, by their fingerprints.
+pub(super) async fn listed(books: &Books, run_id: &str, timeout: Duration) -> Result<HashMap<u128, Listing>, Failure> {
+    let run = PlannedRun { id: run_id, rows: &[], is_new: false, adopt: false };
+    let mut manifest = Manifest::open(books, &run, timeout).await?;
+    let mut listed = HashMap::new();
+    while let Some(page) = manifest.read_page().await? {
+        for entry in page.entries {
+            listed.entry(entry.fingerprint).or_insert(Listing { line: entry.line, at: manifest.last_read_at });
+        }
+    }
+    Ok(listed)
 }
 
 /// The beginning of the names of pages and markers. It depends only on the run id, so that every user finds the same.
@@ -187,6 +201,8 @@ struct Manifest<'a> {
     /// The first page that has not been checked.
     next_page: u64,
     last_page: Option<TxnName>,
+    /// The date of the last page that was read.
+    last_read_at: Date,
     /// The number of revisions whose last page has been read or written.
     revisions: u64,
     /// Whether the last page ends a revision.
@@ -196,6 +212,22 @@ struct Manifest<'a> {
 }
 
 impl<'a> Manifest<'a> {
+    async fn open(books: &'a Books, run: &'a PlannedRun<'a>, timeout: Duration) -> Result<Manifest<'a>, Failure> {
+        let timeout = timeout.max(MIN_TIMEOUT);
+        Ok(Manifest {
+            books,
+            run,
+            timeout,
+            prefix: name_prefix(books, run.id, timeout).await?,
+            next_page: 1,
+            last_page: None,
+            last_read_at: Date(0),
+            revisions: 0,
+            is_complete: false,
+            is_listed: run.rows.iter().map(|(entry, _)| (entry.fingerprint, false)).collect(),
+        })
+    }
+
     fn next_name(&self) -> Result<TxnName, Failure> {
         format!("{}manifest:{}", self.prefix, self.next_page).parse().map_err(Failure::usage)
     }
@@ -234,18 +266,7 @@ impl<'a> Manifest<'a> {
         if missing.is_empty() {
             return Ok(());
         }
-        let rows = self.describe(missing.iter(), missing_count).await;
-        let failure = Failure::usage(format!(
-            "nothing was paid, because {} of the run {} changed or went missing. The earlier file had:{rows}",
-            count(missing_count, "row"),
-            self.run.id
-        ));
-        Err(failure.hint(
-            "restore these rows and the earlier options. An added row is another payment, so before you add a \
-             corrected one, block the wrong one with `drachma txn cancel`, or if it has committed, undo it with \
-             `drachma txn reverse` (in a scenario, with the opposite transfer). Keep the wrong row in the file, even \
-             after reversing it. Another --run-id pays the unchanged rows again",
-        ))
+        Err(changed_rows(self.books, self.run.id, &missing, missing_count).await)
     }
 
     async fn read_page(&mut self) -> Result<Option<Page>, Failure> {
@@ -255,6 +276,7 @@ impl<'a> Manifest<'a> {
             Some(RecordReply::Absent) => return Ok(None),
             Some(RecordReply::Found(record, _)) if record.decision.outcome == Outcome::Committed => {
                 self.last_page = Some(name.clone());
+                self.last_read_at = record.decision.at;
                 decode_page(&record.note)
             }
             // No run has relied on a page that was cancelled.
@@ -383,7 +405,7 @@ impl<'a> Manifest<'a> {
     }
 
     async fn cannot_compare(&self, gap: Gap, unsent: &[&ManifestEntry]) -> Failure {
-        let rows = self.describe(unsent.iter().copied(), unsent.len()).await;
+        let rows = describe(self.books, self.run.id, unsent.iter().copied(), unsent.len()).await;
         let mut hint =
             "if no row and no option has changed since the run began, repeat the command with --adopt".to_owned();
         let cause = match gap {
@@ -402,46 +424,64 @@ impl<'a> Manifest<'a> {
         failure.hint(hint)
     }
 
-    /// A line for each of the first rows.
-    async fn describe(&self, entries: impl Iterator<Item = &ManifestEntry>, total: usize) -> String {
-        let mut text = String::new();
-        for entry in entries.take(ROWS_SHOWN) {
-            let name = entry.name(self.run.id);
-            let details = if entry.is_named { self.details(&name).await } else { None };
-            text += &format!("\n  line {}: {name}{}", entry.line, details.unwrap_or_default());
-        }
-        if total > ROWS_SHOWN {
-            text += &format!("\n  and {} more", total - ROWS_SHOWN);
-        }
-        text
-    }
-
-    /// Describes the outcome and the first transfer of a named row, if they can be read.
-    async fn details(&self, name: &str) -> Option<String> {
-        let receipt = match self.books.get(&name.parse().ok()?, Some(MIN_TIMEOUT)).await {
-            Ok(details) => details.receipt,
-            Err(error) => {
-                return (error.code() == Some(Code::NoSuchTransaction)).then(|| ", no outcome yet".to_owned());
-            }
-        };
-        let mut text = format!(", {}", Status::from(receipt.outcome).name());
-        if let Some(transfer) = receipt.transfers.first() {
-            text += &format!(", {} {} from {} to {}", transfer.amount, transfer.ledger, transfer.from, transfer.to);
-        }
-        if let Some(reference) = &receipt.reference {
-            text += &format!(", reference {reference:?}");
-        }
-        Some(text)
-    }
-
     fn not_started(&self, status: Status) -> Failure {
-        let run_id = self.run.id;
-        let message = format!("cannot record the rows of the run {run_id}");
-        match status {
-            Status::Denied => Failure::failed(format!("{message}: denied")).hint(NEEDED_RIGHTS),
-            Status::Rejected(reason) => Failure::failed(format!("{message}: {reason}")),
-            _ => Failure::unavailable(format!("{message}: a group does not respond"))
-                .hint(format!("nothing was sent; repeat the run with --run-id {run_id}")),
+        not_started(self.run.id, status)
+    }
+}
+
+/// The refusal of a file that lacks `total` earlier rows. `entries` are the first of them.
+pub(super) async fn changed_rows(books: &Books, run_id: &str, entries: &[ManifestEntry], total: usize) -> Failure {
+    let rows = describe(books, run_id, entries.iter(), total).await;
+    let failure = Failure::usage(format!(
+        "nothing was paid, because {} of the run {run_id} changed or went missing. The earlier file had:{rows}",
+        count(total, "row")
+    ));
+    failure.hint(
+        "restore these rows and the earlier options. An added row is another payment, so before you add a \
+         corrected one, block the wrong one with `drachma txn cancel`, or if it has committed, undo it with \
+         `drachma txn reverse` (in a scenario, with the opposite transfer). Keep the wrong row in the file, even \
+         after reversing it. Another --run-id pays the unchanged rows again",
+    )
+}
+
+/// A line for each of the first rows.
+async fn describe(books: &Books, run_id: &str, entries: impl Iterator<Item = &ManifestEntry>, total: usize) -> String {
+    let mut text = String::new();
+    for entry in entries.take(ROWS_SHOWN) {
+        let name = entry.name(run_id);
+        let details = if entry.is_named { details(books, &name).await } else { None };
+        text += &format!("\n  line {}: {name}{}", entry.line, details.unwrap_or_default());
+    }
+    if total > ROWS_SHOWN {
+        text += &format!("\n  and {} more", total - ROWS_SHOWN);
+    }
+    text
+}
+
+/// Describes the outcome and the first transfer of a named row, if they can be read.
+async fn details(books: &Books, name: &str) -> Option<String> {
+    let receipt = match books.get(&name.parse().ok()?, Some(MIN_TIMEOUT)).await {
+        Ok(details) => details.receipt,
+        Err(error) => {
+            return (error.code() == Some(Code::NoSuchTransaction)).then(|| ", no outcome yet".to_owned());
         }
+    };
+    let mut text = format!(", {}", Status::from(receipt.outcome).name());
+    if let Some(transfer) = receipt.transfers.first() {
+        text += &format!(", {} {} from {} to {}", transfer.amount, transfer.ledger, transfer.from, transfer.to);
+    }
+    if let Some(reference) = &receipt.reference {
+        text += &format!(", reference {reference:?}");
+    }
+    Some(text)
+}
+
+pub(super) fn not_started(run_id: &str, status: Status) -> Failure {
+    let message = format!("cannot record the rows of the run {run_id}");
+    match status {
+        Status::Denied => Failure::failed(format!("{message}: denied")).hint(NEEDED_RIGHTS),
+        Status::Rejected(reason) => Failure::failed(format!("{message}: {reason}")),
+        _ => Failure::unavailable(format!("{message}: a group does not respond"))
+            .hint(format!("nothing was sent; repeat the run with --run-id {run_id}")),
     }
 }

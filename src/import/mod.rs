@@ -2,8 +2,10 @@
 //!
 //! [`files`] reads named transactions from CSV and JSON. A row without a name of its own is identified by
 //! [`row_id`], so an edited row would be paid again. The run's [`manifest`] prevents that, also for scenarios.
+//! Neither may reveal a value that can be erased; see [`erasable`].
 
 pub(crate) mod content;
+pub(crate) mod erasable;
 pub(crate) mod files;
 pub(crate) mod manifest;
 mod markers;

@@ -7,11 +7,11 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::model::{RecordReply, TxnName};
+use drachma_protocol::model::{Naming, RecordReply, Status, Transaction, TxnName};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::support::tls::TLS;
-use crate::support::{TIMEOUT, TestCluster, configuration, text};
+use crate::support::{TIMEOUT, TestCluster, configuration};
 
 const CHANGED: &str = "changed or went missing";
 
@@ -235,11 +235,8 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     let cluster = cluster_with_accounts("import-restored", "");
     let file = r#"{"writes": [{"key": "people/alice", "append": "secret"}]}"#;
     import(&cluster, 0, "r", file);
-    let client = cluster.connect(0, Some(TIMEOUT));
-    let page = "r:manifest:1".parse::<TxnName>().unwrap().txn(&client.map().map);
-    let records = cluster.block_on(client.records(&[page], None)).unwrap();
-    let [RecordReply::Found(record, _)] = &records[..] else { panic!("{records:?}") };
-    assert!(!["alice", "secret"].iter().any(|word| text(&record.note).contains(word)), "{record:?}");
+    let page = first_page(&cluster, "r");
+    assert!(!["alice", "secret"].iter().any(|word| page.contains(word)), "{page}");
     let longer = format!("{file}\n{file}");
     import(&cluster, 0, "r", &longer);
 
@@ -247,6 +244,100 @@ fn a_manifest_has_no_texts_and_survives_a_restore_into_another_layout() {
     assert_refused(&restored, "r", file, CHANGED);
     import(&restored, 0, "r", &format!("{longer}\n{file}"));
     assert_eq!(restored.run_cli(0, "kv get people/alice"), "secretsecretsecret\n");
+}
+
+/// A row for each letter, which pays 1.00 to `a` and appends the letter to a key.
+fn appending(letters: &str) -> String {
+    let transfers = r#""transfers": [{"ledger": "EUR", "from": "bank", "to": "a", "amount": "1.00"}]"#;
+    let row = |letter| format!("{{{transfers}, \"writes\": [{{\"key\": \"log/1\", \"append\": \"{letter}\"}}]}}\n");
+    letters.chars().map(row).collect()
+}
+
+/// The text of the first page of a run's manifest.
+fn first_page(cluster: &TestCluster, run_id: &str) -> String {
+    let client = cluster.connect(0, Some(TIMEOUT));
+    let page = format!("{run_id}:manifest:1").parse::<TxnName>().unwrap().txn(&client.map().map);
+    let records = cluster.block_on(client.records(&[page], None)).unwrap();
+    let [RecordReply::Found(record, _)] = &records[..] else { panic!("{records:?}") };
+    String::from_utf8(record.note.to_vec()).unwrap()
+}
+
+#[test]
+fn erasable_values_leave_no_trace_in_names_and_manifests_and_are_still_compared() {
+    let cluster = cluster_with_accounts("import-erasable", "");
+    let profile = |born: &str| {
+        format!(
+            r#"{{"id": "profile", "update": [{{"ledger": "EUR", "name": "b", "metadata": {{"born": "{born}"}}}}]}}"#
+        )
+    };
+    import(&cluster, 0, "r --clients 8", &(appending("xy") + &profile("1987")));
+    let other = cluster_with_accounts("import-erasable-other", "");
+    import(&other, 0, "r", &(appending("pq") + &profile("1961")));
+    // The hash of a row without an id is also its name.
+    assert_eq!(first_page(&cluster, "r"), first_page(&other, "r"));
+
+    assert_refused(&cluster, "r", &(appending("xz") + &profile("1987")), "line 2: r:");
+    assert_refused(&cluster, "r", &(appending("xy") + &profile("1988")), "line 3: profile, committed");
+    assert_refused(&cluster, "r", &(appending("x") + &profile("1987")), CHANGED);
+    import(&cluster, 0, "r --clients 8", &(appending("zyx") + &profile("1987")));
+    assert_eq!(cluster.run_cli(0, "kv get log/1"), "xyz\n");
+
+    cluster.run_cli(0, "kv del log/1");
+    let output = import(&cluster, 0, "r", &(appending("xyz") + &profile("1987")));
+    assert!(output.contains("4 of them replayed"), "{output}");
+    assert_balances(&cluster, "3.00, 0.00, 0.00");
+
+    // These files have the same manifest, but give the same names to different rows.
+    let racers = ["abcdefgh", "hgfedcba"].map(|letters| {
+        other.scratch.file(letters, &appending(letters));
+        other.spawn(&format!("txn run {letters} --run-id race --clients 8 --timeout 60s"))
+    });
+    for racer in racers {
+        let output = racer.wait_with_output().unwrap();
+        assert!(matches!(output.status.code(), Some(0 | 6)), "{output:?}");
+    }
+    import(&other, 0, "race", &appending("abcdefgh"));
+    let mut appended = other.run_cli(0, "kv get log/1").trim().as_bytes().to_vec();
+    appended.sort_unstable();
+    assert_eq!(appended, b"abcdefghpq");
+}
+
+#[test]
+fn rows_with_erasable_values_are_paid_once_after_an_old_run_or_a_lost_manifest() {
+    let cluster = cluster_with_accounts("import-erasable-old", "");
+    let fingerprint = |run_id: &str, write: &str| {
+        format!("{:032x}", xxh3_128(format!("{run_id}\0pay EUR bank a 1 1;append {write};\0\0\0\0\0").as_bytes()))
+    };
+    let whole_row = |run_id, letter: char| fingerprint(run_id, &format!("92c4056c6f672f31c401{:02x}", letter as u8));
+    let pay = |name: String, letter: &str| {
+        cluster.scratch.file("row", &appending(letter).replacen('{', &format!(r#"{{"id": "{name}", "#), 1));
+        cluster.run_cli(0, "txn run row");
+    };
+
+    // Version 0.4.0 has listed two rows, and paid the first.
+    let note = format!("drachma manifest 1\n{} 1 name \n{} 2 name \n", whole_row("old", 'a'), whole_row("old", 'b'));
+    let naming = Naming { note: note.into(), .."old:manifest:1".parse::<TxnName>().unwrap().into() };
+    let client = cluster.connect(0, Some(TIMEOUT));
+    assert_eq!(
+        cluster.block_on(client.transact(&Transaction::default().named(naming), None)).status,
+        Status::Committed
+    );
+    pay(format!("old:{}", whole_row("old", 'a')), "a");
+    assert_refused(&cluster, "old", &appending("ax"), CHANGED);
+    for _ in 0..2 {
+        assert!(!import(&cluster, 0, "old", &appending("abc")).contains(&whole_row("old", 'c')));
+    }
+
+    // Only one row has survived of a run of 0.4.0, and one of a run of this version.
+    pay(format!("lost:{}", whole_row("lost", 'e')), "e");
+    import(&cluster, 0, "lost --adopt", &appending("de"));
+    assert_refused(&cluster, "lost", &appending("dx"), CHANGED);
+    pay(format!("new:{}", fingerprint("new", "under 3 log")), "f");
+    assert_refused(&cluster, "new --adopt", &appending("xg"), CHANGED);
+    import(&cluster, 0, "new --adopt", &appending("gf"));
+
+    assert_eq!(cluster.run_cli(0, "kv get log/1"), "abcedfg\n");
+    assert_balances(&cluster, "7.00, 0.00, 0.00");
 }
 
 #[test]

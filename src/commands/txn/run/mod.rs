@@ -3,11 +3,12 @@
 mod check;
 mod report;
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use drachma_client::books::{LedgerName, TxnName};
+use drachma_client::books::{Error, LedgerName, Receipt, TxnName};
 use drachma_formats::run_file::{Mapping, PaymentOptions};
 use tokio::task::JoinSet;
 
@@ -17,6 +18,7 @@ use crate::cli::level::LevelArgs;
 use crate::import::files::{FileRow, TransactionFiles};
 use crate::import::manifest::{self, PlannedRun};
 use crate::import::{self, CLIENTS_LIMIT};
+use check::CheckedRows;
 use report::Report;
 
 const HELP: &str = r#"CSV has one payment in each row, and may have its name in the column `id`:
@@ -59,39 +61,52 @@ pub(crate) struct RunArgs {
     adopt: bool,
 }
 
+/// The result of sending a row.
+struct Answer {
+    index: usize,
+    line: usize,
+    name: TxnName,
+    result: Result<Receipt, Error>,
+}
+
 /// Carries out `drachma txn run`.
 pub(crate) async fn run(context: &Context, args: &RunArgs) -> Outcome {
     LevelArgs::default().require_linearizable(context)?;
     let options = PaymentOptions { ledger: args.ledger.clone(), code: args.code, mappings: args.column.clone() };
     let files = TransactionFiles::read(&args.file, &options)?;
-    let checked = check::check(context, &files, args.run_id.as_deref()).await?;
+    let CheckedRows { rows: checked, predecessors } = check::check(context, &files, args.run_id.as_deref()).await?;
     if let Some(id) = &args.run_id {
         let run = PlannedRun { id, rows: &checked, is_new: false, adopt: args.adopt };
         manifest::register(&context.books, &run, context.timeout).await?;
     }
 
     let mut report = Report::new(context.format, checked.len());
-    let mut rows = files.rows().zip(&checked);
+    let mut rows = files.rows().zip(&checked).enumerate().peekable();
+    // The rows that a later one waits for.
+    let mut awaited: HashSet<usize> = predecessors.values().copied().collect();
     let mut in_flight = JoinSet::new();
     loop {
         // Later rows may need the money of one without an outcome, and their rejection would be permanent.
         while in_flight.len() < args.clients
             && !report.has_unknown()
-            && let Some((row, (entry, _))) = rows.next()
+            && let Some((index, (row, (entry, _)))) =
+                rows.next_if(|(index, _)| predecessors.get(index).is_none_or(|earlier| !awaited.contains(earlier)))
         {
             let FileRow { position, payment, .. } = row?;
             let line = position.line;
-            let name: TxnName =
-                entry.name(args.run_id.as_deref().unwrap_or_default()).parse().map_err(Failure::usage)?;
+            let name = entry.txn_name(args.run_id.as_deref().unwrap_or_default())?;
             let books = context.books.clone();
             let timeout = context.timeout;
             in_flight.spawn(async move {
                 let result = books.pay(&name, &payment, Some(timeout)).await;
-                (line, name, result)
+                Answer { index, line, name, result }
             });
         }
         let Some(ended) = in_flight.join_next().await else { return report.finish() };
-        let (line, name, result) = ended.map_err(Failure::unavailable)?;
+        let Answer { index, line, name, result } = ended.map_err(Failure::unavailable)?;
+        if matches!(result, Ok(_) | Err(Error::Rejected(_))) {
+            awaited.remove(&index);
+        }
         report.row(line, &name, result);
     }
 }

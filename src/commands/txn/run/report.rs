@@ -98,6 +98,12 @@ impl Report {
         if rejected > 0 {
             output::remark("A new rejection is final. To try again, keep that row and add another one.");
         }
+        if unknown == 0 && self.answered < self.rows {
+            output::remark(
+                "The run has stopped, because the next row differs from a refused or conflicting one only in keys or \
+                 account metadata. Remove the cause, such as a concurrent run, and repeat the command.",
+            );
+        }
         if unknown > 0 {
             output::remark("To finish the run, repeat the command with the same file; then nothing is paid twice.");
             Ok(Exit::Unavailable)
