@@ -198,15 +198,13 @@ impl<'a> Hostile<'a> {
             11 => {
                 let name = self.name();
                 let note = self.forged_note().into();
-                let conditions: Vec<_> =
-                    self.once_in(2).then_some(Condition::Never(Reason::Overflow)).into_iter().collect();
-                let transaction = Transaction::new(TransferId(0), conditions, Vec::new());
-                vec![Request::Transaction(transaction.named(Naming {
-                    name,
-                    ledgers: vec![LEDGER],
-                    note,
-                    refund: None,
-                }))]
+                let naming = Naming { name, ledgers: vec![LEDGER], note, refund: None };
+                let mut transaction = Transaction::default().named(naming);
+                // A note that refers to a missing payment only leaves a record if it asks for a rejection.
+                if self.once_in(2) || transaction.forges_follow_up() {
+                    transaction.conditions.push(Condition::Never(Reason::Overflow));
+                }
+                vec![Request::Transaction(transaction)]
             }
             _ => {
                 // Opened more often than closed, and perhaps paid in the same transaction.
