@@ -495,6 +495,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         in_flight: 0,
         elections: 0,
         pre_votes: 0,
+        old_copies: Vec::new(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

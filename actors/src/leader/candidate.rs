@@ -291,6 +291,7 @@ impl Candidate {
         }
 
         let clock = promise.clock;
+        cx.common.old_copies.on_promise(node, AcceptedPosition::of(&promise));
         if !self.add(node, own, promise) {
             return PhaseChange::Stay;
         }
@@ -302,6 +303,9 @@ impl Candidate {
                     format!("{old} has less than it had acknowledged, as {other} knows"),
                 );
             }
+        }
+        for old in self.old_copies(cx.common) {
+            cx.common.old_copies.add(old, AcceptedPosition::of(&self.promises[&old].promise));
         }
         if node == own {
             // The ballot is now durable here, so other replicas may see it.
@@ -315,7 +319,8 @@ impl Candidate {
         let own = self.reached(cx.common.config.node);
         let contradicts =
             |(replica, shown)| cx.common.forks.peer_progress.contradicts(replica, refused.promised, shown, own);
-        if cx.common.progress_in_refusal(node, refused).is_some_and(contradicts) {
+        if let Some((_, shown)) = cx.common.progress_in_refusal(node, refused).filter(|found| contradicts(*found)) {
+            cx.common.old_copies.add(node, shown);
             return PhaseChange::Stay; // Its later promises cannot elect a leader either.
         }
         cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
@@ -389,6 +394,7 @@ impl Candidate {
         // their disks, so give the silent ones time to reveal that.
         self.is_waiting = self.must_wait(cx.common, |since| cx.common.now < since + cx.common.config.restart_wait);
         if !self.is_waiting {
+            self.record_old_majority(cx.common);
             return PhaseChange::Lead(Box::new(result));
         }
         if !was_waiting {
@@ -398,6 +404,16 @@ impl Candidate {
         self.until = self.until.max(cx.common.now + cx.common.config.leader_timeout + RETRY_INTERVAL);
         cx.common.backoff.reset();
         PhaseChange::Stay
+    }
+
+    /// Records if the election is won although a majority runs on old copies, because all voters have promised.
+    fn record_old_majority(&self, common: &mut Common) {
+        let nodes = self.old_copies(common);
+        let replica = |node: &NodeId| common.membership.voter_id(*node, self.promises[node].promise.incarnation);
+        let replicas: Vec<ReplicaId> = nodes.iter().filter_map(replica).collect();
+        if common.membership.is_any_majority(|replica| replicas.contains(&replica)) {
+            common.old_copies.on_resumed(nodes, common.now);
+        }
     }
 
     /// Whether the adopted log lacks the entries of an open claim. If so, tells the replicas.

@@ -14,6 +14,7 @@ use super::backoff::ElectionBackoff;
 use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
 use super::forks::ForkDetector;
+use super::old_copies::OldCopies;
 use super::start_wait::StartWait;
 use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
@@ -27,6 +28,7 @@ pub(super) struct Common {
     pub(super) config: LeaderConfig,
     pub(super) membership: Membership,
     pub(super) forks: ForkDetector,
+    pub(super) old_copies: OldCopies,
     pub(super) start_wait: StartWait,
     pub(super) rng: Rng,
     pub(super) now: Time,

@@ -5,7 +5,8 @@
 //!
 //! - **Following.** [`failure_detector`] suspects a silent leader, and [`watchers`] tells clients about the next one.
 //! - **Campaigning.** [`election`] decides when to campaign, [`backoff`] spaces out elections that fail, and
-//!   [`candidate`] runs phase 1. [`start_wait`] and [`forks`] guard against lost writes.
+//!   [`candidate`] runs phase 1. [`start_wait`] and [`forks`] guard against lost writes, and [`old_copies`] reports
+//!   their cause.
 //! - **Leading.** [`leading`] runs phase 2: it sends `Accept`, and counts the acceptances. [`clocks`] determines the
 //!   date.
 
@@ -17,6 +18,7 @@ mod election;
 mod failure_detector;
 mod forks;
 mod leading;
+mod old_copies;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod start_wait;
@@ -117,6 +119,7 @@ impl Leader {
         let common = Common {
             membership: Membership::new(config.node, config.founders.clone()).with_first(config.first_members.clone()),
             forks: forks::ForkDetector::default(),
+            old_copies: old_copies::OldCopies::default(),
             start_wait: start_wait::StartWait::default(),
             rng,
             now: Time(0),
@@ -203,6 +206,7 @@ impl Leader {
             clocks: None,
             differ: Vec::new(),
             forked: common.forks.forked().collect(),
+            old_copies: common.old_copies.nodes(common.now),
             members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
         };
@@ -272,6 +276,7 @@ impl Leader {
                         matches!(state, LeaderState::Candidate(candidate) if candidate.ballot == result.ballot);
                     assert!(is_candidate, "only a candidate wins an election, with its own ballot");
                     cx.common.backoff.reset();
+                    cx.common.old_copies.on_leader();
                     *state = LeaderState::Leading(Box::new(Leading::start(*result, &mut cx)));
                     self.notify_watchers(self.common.config.node, effects);
                     PhaseChange::Stay
@@ -430,6 +435,7 @@ impl Leader {
         common.no_quorum = false;
         common.leader = leader;
         common.forks.retain(|_| false); // That leader compares the logs now.
+        common.old_copies.on_leader();
 
         let deadline = common.election_deadline();
         let follows = matches!(self.state, LeaderState::Following { .. });

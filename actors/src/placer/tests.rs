@@ -246,6 +246,7 @@ impl PlacerFixture {
             in_flight: 0,
             elections: 0,
             pre_votes: 0,
+            old_copies: Vec::new(),
             clocks: None,
             differ: Vec::new(),
             members: members.cloned().map(Box::new),

@@ -324,6 +324,10 @@ pub struct LeaderStatus {
     /// How often this node has asked the others whether they have lost the leader, too.
     #[serde(default)]
     pub pre_votes: u64,
+    /// Voters that this node has found on old copies of their disks, and that no leader has dismissed yet. If they were
+    /// a majority and the group has continued, they stay listed for a day.
+    #[serde(default)]
+    pub old_copies: Vec<NodeId>,
 }
 
 /// The date of a group, and the wall clocks of its members.

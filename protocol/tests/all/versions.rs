@@ -78,6 +78,7 @@ fn leader_status() -> LeaderStatus {
         in_flight: 300,
         elections: 1,
         pre_votes: 0,
+        old_copies: Vec::new(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

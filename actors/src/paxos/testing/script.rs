@@ -14,6 +14,7 @@
 //! - `map NODE VERSION [LEVEL]`: the node tells its replica which members its cluster map has; until then the map
 //!   limits nothing
 //! - `voters NODE`: shows the members that the node has applied
+//! - `copies`: shows the old copies of disks that the running nodes report
 //! - `forks`: shows the nodes that report a fork or a stop
 //! - `claim NODE NODE MORE`: a backup claims, at the first node, the entries that the second has last applied, and so
 //!   many more
@@ -207,6 +208,7 @@ impl TestGroup {
             "memory" => self.set_memory(words.node(1), words.0[2]),
             "lacks" => self.say(&format!("  {} bytes", self.nodes[&words.node(1)].replica.status().lacks_space)),
             "forks" => self.forks(),
+            "copies" => self.copies(),
             "claim" => self.claim(words.node(1), words.node(2), words.get(3)),
             "dismiss" => self.dismiss(words.node(1)),
             "wait" => self.node(words.node(1)).disk.start_wait = words.get(2),
@@ -243,6 +245,16 @@ impl TestGroup {
         let all = running.flat_map(|(id, node)| node.replica.damage().holes.into_iter().map(move |hole| (*id, hole)));
         for (node, hole) in all.collect::<Vec<_>>() {
             self.say(&format!("  {node}: {hole}{}", if hole.is_lost { ", lost" } else { "" }));
+        }
+    }
+
+    fn copies(&mut self) {
+        let running = self.nodes.iter().filter(|(_, node)| node.up);
+        let all: Vec<_> = running.map(|(id, node)| (*id, node.leader.status().old_copies)).collect();
+        for (node, copies) in all {
+            for copy in copies {
+                self.say(&format!("  {node}: {copy} runs on an old copy"));
+            }
         }
     }
 

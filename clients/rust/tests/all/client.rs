@@ -422,6 +422,7 @@ async fn an_operator_call_goes_to_one_node_once() {
         in_flight: 0,
         elections: 1,
         pre_votes: 0,
+        old_copies: Vec::new(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

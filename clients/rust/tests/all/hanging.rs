@@ -337,6 +337,7 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
                 in_flight: 0,
                 elections: 1,
                 pre_votes: 0,
+                old_copies: Vec::new(),
                 clocks: None,
                 differ: Vec::new(),
                 forked: Vec::new(),

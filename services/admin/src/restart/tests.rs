@@ -66,6 +66,7 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
         in_flight: 0,
         elections: 0,
         pre_votes: 0,
+        old_copies: Vec::new(),
         clocks: None,
         differ: Vec::new(),
         members: None,

@@ -98,6 +98,7 @@ mod tests {
             in_flight: 0,
             elections: 0,
             pre_votes: 0,
+            old_copies: Vec::new(),
             clocks: None,
             differ: Vec::new(),
             forked: Vec::new(),

@@ -280,6 +280,7 @@ fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Fin
         found.add_if(fact.is_data() && !has_leader(leader), &kinds::NO_LEADER, "no leader");
     }
 
+    check_old_copies(fact, leader, found);
     if !leader.forked.is_empty() {
         found.add(&kinds::LOG_FORKED, format!("the log contradicts that of {}", list(&leader.forked)));
     }
@@ -300,6 +301,26 @@ fn check_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Fin
     }
     if leader.phase == LeaderPhase::Serving {
         check_leader(fact, leader, view, found);
+    }
+}
+
+/// Reports the voters that this node has found on old copies of their disks, which may include itself.
+fn check_old_copies(fact: &GroupFact, leader: &LeaderStatus, found: &mut Findings) {
+    let mut copies: BTreeSet<NodeId> = leader.old_copies.iter().copied().collect();
+    if has_leader(leader) && Quorum::new(fact.voters.len()).is_quorum(copies.len()) {
+        let nodes = list(&leader.old_copies);
+        let text =
+            format!("acknowledged writes may be lost: the group has continued on old copies of the disks of {nodes}");
+        found.add(&kinds::OLD_DISKS_RESUMED, text);
+        copies.clear();
+    }
+    // A dismissed voter cannot report itself while it is down, or if it is a witness.
+    if leader.phase == LeaderPhase::Serving {
+        let voters = leader.members.iter().flat_map(|members| &members.voters);
+        copies.extend(voters.filter(|voter| voter.incarnation.is_vacant()).map(|voter| voter.node));
+    }
+    for peer in copies {
+        found.add_for(peer, &kinds::OLD_DISK, format!("{peer} has started on an old copy of its disk, not voting"));
     }
 }
 

@@ -52,6 +52,8 @@ kinds! {
     WRITES_LOST: "writes_lost", Group, logged_after(0), "delete nothing; start the nodes of GROUP on their newest disks, or run `drachma backup recover`, with --backup if you have one; see `writes_lost` in docs/operations/runbook.md";
     LOG_FORKED: "log_forked", Warning, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/operations/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
+    OLD_DISK: "not_admitted", Warning, logged_after(0), "delete nothing yet; if GROUP has a leader, run `drachma group member replace-disk PEER`; otherwise start its nodes on their newest disks, or follow docs/operations/recover.md";
+    OLD_DISKS_RESUMED: "log_forked", Warning, logged_after(0), "stop the clients, and resend every request since the date of the copies; this warning ends after a day, or when NODE restarts";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
     QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/operations/recover.md";
     LEVEL_UNKNOWN: "level_unknown", Replica, logged_after(0), "restart NODE with the version of the other nodes; its data is intact";

@@ -95,6 +95,26 @@ fn each_fault_is_one_problem() {
 }
 
 #[test]
+fn a_recognised_old_disk_is_reported_with_and_without_a_leader() {
+    use drachma_protocol::ids::{Incarnation, ReplicaId};
+    use drachma_protocol::model::{Member, Members};
+
+    let about_copies = |change: fn(&mut LeaderStatus)| -> Vec<_> {
+        let problems = after(0, |_, leader, _| change(leader)).lasting().into_iter();
+        problems.filter(|problem| problem.text.contains("old cop")).map(|problem| problem.peer).collect()
+    };
+    assert_eq!(about_copies(|_| {}), []);
+    assert_eq!(about_copies(|leader| (leader.leader, leader.old_copies) = (None, vec![NodeId(1)])), [Some(NodeId(1))]);
+    assert_eq!(about_copies(|leader| leader.old_copies = vec![NodeId(1), NodeId(2)]), [None], "the group goes on");
+    let with_dismissed_voter = |leader: &mut LeaderStatus| {
+        let voter = Member { replica: ReplicaId(2), node: NodeId(2), incarnation: Incarnation(1 << 8).vacated() };
+        leader.phase = LeaderPhase::Serving;
+        leader.members = Some(Box::new(Members::initial(vec![voter])));
+    };
+    assert_eq!(about_copies(with_dismissed_voter), [Some(NodeId(2))]);
+}
+
+#[test]
 fn a_low_disk_names_its_threshold_or_the_possible_causes() {
     let text = |free: u64| {
         let space = DiskSpace { log: 1, free, total: 1088 << 20, reserve: 8 };
