@@ -18,7 +18,7 @@ pub(crate) fn copy_all(from: &Path, to: &Path) {
 
 /// Copies the data directory of a node, which is stopped meanwhile. A kill could tear its last write, and a torn log
 /// does not count as an old copy.
-fn keep_copy(cluster: &mut TestCluster, node: NodeId) -> PathBuf {
+pub(crate) fn keep_copy(cluster: &mut TestCluster, node: NodeId) -> PathBuf {
     let directory = data::directory(cluster.local.data(), node);
     let copy = directory.with_extension("copy");
     cluster.local.stop(&[node]).unwrap();

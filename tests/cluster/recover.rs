@@ -1,15 +1,18 @@
 //! `drachma backup recover` on real processes. `examples/recover.sh` covers several groups under load.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use drachma::local::data;
 use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, Client, CursorError, Status};
-use drachma_protocol::ids::NodeId;
+use drachma_node::storage::LogReader;
+use drachma_protocol::format::FORMAT;
+use drachma_protocol::ids::{GroupId, NodeId};
 
+use super::members::{keep_copy, put_back};
 use super::quarantine::poison;
 use super::scrub::flip;
-use crate::support::{TIMEOUT, TestCluster, configuration, content, transfer, wait_until};
+use crate::support::{TIMEOUT, TestCluster, configuration, content, text, transfer, wait_until};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -110,6 +113,46 @@ fn one_command_recovers_a_group_from_one_disk_and_old_nodes_cannot_restart() {
 }
 
 #[test]
+fn an_old_copy_is_reported_and_does_not_make_a_majority_for_a_recovery() {
+    let mut cluster = TestCluster::start("recover_copy", &configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\""));
+    let [old, lost, lagging] = NODES;
+    cluster.run_cli(0, "transfer 1 2 1");
+    let copy = keep_copy(&mut cluster, old);
+
+    // Without n2, every commit needs n1. The next heartbeats tell n3 how far n1 has come, and it stores that.
+    cluster.local.stop(&[lost]).unwrap();
+    cluster.run_cli(0, "transfer 1 2 2");
+    let length = cluster.replica(lagging, 1).length;
+    let directory = data::directory(cluster.local.data(), lagging);
+    wait_until("n3 has stored what n1 has acknowledged", || {
+        let Ok(log) = LogReader::open(&directory, FORMAT) else { return false };
+        log.groups()[&GroupId(1)].recovered().remembered.iter().any(|ack| ack.replica.0 == 1 && ack.length >= length)
+    });
+    cluster.start_node(lost);
+    cluster.local.stop(&[lagging]).unwrap();
+    let since = UNIX_EPOCH.elapsed().unwrap().as_micros() as u64;
+    cluster.run_cli(0, "transfer 1 2 4");
+    cluster.local.kill_all(&[old, lost]).unwrap();
+    put_back(&cluster, old, &copy);
+
+    cluster.local.start(old).unwrap();
+    cluster.local.start(lagging).unwrap();
+    wait_until("the old copy is a problem", || {
+        text(&cluster.cli(&["cluster", "health"]).stdout).contains("n1 has started on an old copy of its disk")
+    });
+    cluster.local.stop(&[old, lagging]).unwrap();
+
+    cluster.run_cli(0, "backup recover collect --data data/n1 --data data/n3 out --yes");
+    cluster.assert_cli(0, "backup recover merge out --yes", "OLD COPY: the data of n1");
+    let report = summary(&cluster.scratch.0.join("out"));
+    assert!(
+        report["resend_from_if_current"].is_string() && report["groups"][0]["state"] == "majority lost",
+        "{report}"
+    );
+    assert!(report["resend_from_us"].as_u64().is_some_and(|date| date <= since), "{report}");
+}
+
+#[test]
 fn a_recovery_keeps_everything_before_an_entry_that_panics() {
     let mut cluster = TestCluster::start("recover_entry", &configuration(1, &[&[1], &[1]]));
     cluster.run_cli(0, "transfer 1 2 3 --id a1");
@@ -117,6 +160,14 @@ fn a_recovery_keeps_everything_before_an_entry_that_panics() {
     cluster.run_cli(0, "transfer 1 1001 4 --id a2");
     cluster.quiescent_state();
     cluster.local.stop(&NODES[..1]).unwrap();
+
+    // Even a complete set of disks may be a copy.
+    cluster.run_cli(0, "backup recover collect --data data/n1 whole --yes");
+    cluster.assert_cli(0, "backup recover merge whole --yes", "No disk can prove that it is not an old copy");
+    let report = summary(&cluster.scratch.0.join("whole"));
+    assert!(report["resend_from_if_current"].is_null() && report["resend_from_us"].is_u64(), "{report}");
+    std::fs::remove_file(data::directory(cluster.local.data(), NODES[0]).join("collected")).unwrap();
+
     let slot = poison(&cluster);
 
     cluster.assert_cli(

@@ -16,7 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use drachma_protocol::ids::{Ballot, ClusterId, GroupId, Incarnation, NodeId, ShardId, Slot, TxnId};
 use drachma_protocol::log::lineage::{Leadership, LogMark};
-use drachma_protocol::log::record::RecoveredLog;
+use drachma_protocol::log::record::{RecoveredLog, RememberedAck};
 use drachma_protocol::message::changes::{PAGE_BYTES, StreamOrigin};
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
@@ -58,8 +58,10 @@ pub struct KnownLogMarks {
     pub seen: Vec<(GroupId, LogMark)>,
     /// The marks that an operator has declared false.
     pub dismissed: Vec<(GroupId, LogMark)>,
+    /// The lengths that voters are known to have acknowledged. A disk with less is an old copy.
+    pub acknowledged: Vec<(GroupId, RememberedAck)>,
 }
-wire_struct!(KnownLogMarks { seen, dismissed });
+wire_struct!(KnownLogMarks { seen, dismissed, acknowledged });
 
 impl KnownLogMarks {
     /// Adds what a replica of `group` has stored.
@@ -67,6 +69,13 @@ impl KnownLogMarks {
         self.seen.extend(log.claims.open().map(|claim| (group, claim.mark)));
         self.seen.extend(log.neighbours.iter().map(|other| (other.group, other.mark)));
         self.dismissed.extend(log.claims.dismissed_marks().into_iter().map(|mark| (group, mark)));
+        self.acknowledged.extend(log.remembered.iter().map(|ack| (group, *ack)));
+        // A witness has no state that shows its chosen entries. An election alone is no write.
+        if let Some(leadership) = log.leadership.filter(|_| log.incarnation.is_witness())
+            && log.chosen > leadership.slot.next()
+        {
+            self.seen.push((group, LogMark { leadership, length: log.chosen }));
+        }
     }
 }
 
@@ -89,17 +98,19 @@ pub struct ReplicaLog {
     /// The number of entries that it knows to be chosen.
     pub chosen: Slot,
     pub length: Slot,
+    /// The greatest length that it has accepted under that ballot. Entries that were only learned do not count.
+    pub reached: Slot,
     /// Whether it may have acknowledged more than that.
     pub maybe_truncated: bool,
 }
-wire_struct!(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated });
+wire_struct!(ReplicaLog { group, node, incarnation, accepted, chosen, length, reached, maybe_truncated });
 
 impl ReplicaLog {
     /// Summarises a log that was read from disk.
     pub fn new(group: GroupId, node: NodeId, log: &RecoveredLog) -> ReplicaLog {
-        let RecoveredLog { incarnation, accepted, chosen, maybe_truncated, .. } = *log;
+        let RecoveredLog { incarnation, accepted, chosen, reached, maybe_truncated, .. } = *log;
         let length = Slot(chosen.0 + log.tail.len() as u64);
-        ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated }
+        ReplicaLog { group, node, incarnation, accepted, chosen, length, reached, maybe_truncated }
     }
 }
 

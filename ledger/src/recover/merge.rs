@@ -28,7 +28,7 @@ use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource, transition_of
 use super::evidence::{Evidence, FoundAttempt, decided_bundle_rows, transfers_of};
 use super::finding::{NamedAccount, OmissionCause, OmittedTransaction, RecoveryFinding};
 use super::keys::{BaseCopy, KeyRecovery, scan};
-use super::plan::{GroupRollback, RecoveryPlan, SalvageSource, SourceOwners, plan};
+use super::plan::{GroupRollback, RecoveryPlan, SalvageSource, SourceOwners, certain_before, plan};
 use crate::backup::chain::{BackupPart, ChangeBatch, FIRST_TIMESTAMP};
 use crate::backup::{Replay, ReplayError};
 use crate::history::footprint::name_hash;
@@ -64,6 +64,16 @@ pub enum MergeError {
 pub enum MergeOutput {
     Part(BackupPart),
     Finding(RecoveryFinding),
+}
+
+/// The dates before which a merge has kept every transaction. Clients must resend the later ones.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct ResendDates {
+    /// Holds however old the collected disks are.
+    pub safe: Date,
+    /// Holds if each disk has its node's last state, which none can prove; `None` if everything is kept then. It is
+    /// earlier than the date of the cut if a group's clock was behind.
+    pub if_current: Option<Date>,
 }
 
 /// Turns salvages into the parts of a backup. Only the backup's end can be restored with keys.
@@ -210,9 +220,7 @@ impl<'a> Merge<'a> {
             .fold(Moment { timestamp: FIRST_TIMESTAMP, ..Moment::default() }, |end, summary| end.latest(summary.next))
     }
 
-    /// Merges. `read` returns a block, given the index of its salvage and its number. Returns the date before which
-    /// every transaction is kept, or `None` if all are. It is earlier than that of the cut if a group's clock was
-    /// behind.
+    /// Merges. `read` returns a block, given the index of its salvage and its number.
     ///
     /// # Errors
     /// Those of `read` and `out`, and any [`MergeError`]. The outputs are then useless.
@@ -220,7 +228,7 @@ impl<'a> Merge<'a> {
         mut self,
         mut read: impl FnMut(usize, u64) -> Result<SalvageBlock, E>,
         mut out: impl FnMut(MergeOutput) -> Result<(), E>,
-    ) -> Result<Option<Date>, E> {
+    ) -> Result<ResendDates, E> {
         let mut blocks = Vec::new();
         for (index, source) in self.sources.iter().enumerate() {
             blocks.extend(source.contents.rows.iter().map(|block| (index, *block)));
@@ -262,7 +270,13 @@ impl<'a> Merge<'a> {
         self.finish(&mut read, &mut out)?;
         // A backup does not show for certain that it has what a group has forgotten.
         let forks = self.sources.iter().filter(|source| source.rolled_back).map(|source| source.watermark.date);
-        Ok(self.plan.exact_until.map(|cut| forks.chain(self.progress.first_left_out).fold(cut.date, Date::min)))
+        let if_current =
+            self.plan.exact_until.map(|cut| forks.chain(self.progress.first_left_out).fold(cut.date, Date::min));
+        let possible_loss =
+            planted!(Bug::RecoverClaimsNoLoss => Some(Date(u64::MAX)), else certain_before(&self.sources));
+        let safe =
+            [if_current, self.progress.first_left_out, possible_loss].into_iter().flatten().min().unwrap_or_default();
+        Ok(ResendDates { safe, if_current })
     }
 
     fn proof(&self, source: usize, block: &RowBlock) -> RowProof {
@@ -349,6 +363,7 @@ impl<'a> Merge<'a> {
                 let fault = "an account or a hold that it needs is missing".to_owned();
                 return Err(ReplayError::Impossible { at: draft.at.timestamp, txn: draft.txn, fault }.into());
             }
+            self.check_key_writes(&draft)?;
         } else if let Err(cause) = completed.and_then(|()| self.admit(&draft)) {
             self.leave_out(&draft, cause);
             return Ok(());
@@ -375,6 +390,29 @@ impl<'a> Merge<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a proven transaction has all its writes of keys, if a healthy group ends before it. That group may
+    /// be an old copy in which the transaction has only written keys, so that no row names it.
+    fn check_key_writes(&self, draft: &DraftTransaction) -> Result<(), MergeError> {
+        let at = draft.at.timestamp;
+        let Some(footprint) = draft.footprint.as_ref().filter(|footprint| footprint.keys > 0) else { return Ok(()) };
+        // A backup has no changes of keys, and a move may have dropped them.
+        let are_countable =
+            at >= end_of_backup(&self.sources) && self.sources.iter().all(|source| source.contents.accepted.moved < at);
+        let may_lack = |(index, source): &(usize, &SalvageSource<'_>)| {
+            source.is_healthy
+                && source.watermark.timestamp <= at
+                && !draft.is_from(*index)
+                && !self.evidence.has_voted(*index, draft)
+        };
+        let suspects = self.sources.iter().enumerate().filter(may_lack).map(|(_, source)| source);
+        match suspects.min_by_key(|source| source.watermark.timestamp).and_then(|source| source.group) {
+            Some(group) if are_countable && self.keys.surviving_writes(draft) < footprint.keys as usize => {
+                Err(MergeError::RolledBack(GroupRollback { group, lacks: draft.at }))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the chosen entries or the backup show that a transaction is not part of the history.
@@ -589,7 +627,7 @@ impl<'a> Merge<'a> {
             let Account { debits_posted, credits_posted, debits_pending, credits_pending, controls, .. } = *account;
             ([debits_posted, credits_posted, debits_pending, credits_pending], controls)
         };
-        for source in self.sources.iter().filter(|source| source.is_healthy) {
+        for (index, source) in self.sources.iter().enumerate().filter(|(_, source)| source.is_healthy) {
             for number in &source.contents.accounts {
                 let SalvageBlock::Accounts(accounts) = read(source.salvage, *number)? else {
                     return Err(MergeError::Invalid(source.salvage).into());
@@ -603,9 +641,17 @@ impl<'a> Merge<'a> {
                             compared(merged) == compared(live)
                         }
                     };
-                    if !self.books.account(live.id).is_some_and(agrees) {
-                        return Err(MergeError::TotalsDiffer(live.id).into());
+                    if self.books.account(live.id).is_some_and(agrees) {
+                        continue;
                     }
+                    // If another healthy group has the account too, this one is an old copy from before a move.
+                    let has_moved =
+                        self.owners.of_subject(Subject::Account(live.id)).is_some_and(|owner| owner != index);
+                    let rollback = source
+                        .group
+                        .filter(|_| has_moved)
+                        .map(|group| GroupRollback { group, lacks: source.watermark });
+                    return Err(rollback.map_or(MergeError::TotalsDiffer(live.id), MergeError::RolledBack).into());
                 }
             }
         }

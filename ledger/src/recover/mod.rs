@@ -7,9 +7,9 @@
 //! never change, and have the same timestamp in all groups, so the merge sees one transaction after the other. It keeps
 //! each of them whole, or leaves it out:
 //!
-//! 1. A group is *healthy* if its collected replicas could elect one that has every entry known to be chosen. The
-//!    lowest watermark of the other groups is the *cut*, unless a backup reaches further. Everything below the cut is
-//!    kept (`plan`).
+//! 1. A group is *healthy* if its collected replicas could elect one that has every entry known to be chosen,
+//!    without the votes of recognised old copies. The lowest watermark of the other groups is the *cut*, unless a backup
+//!    reaches further. Everything below the cut is kept (`plan`).
 //! 2. One side of a transfer gives the other. The record of a name, or a transaction that a group has prepared, gives
 //!    its other rows (`draft`). A bundle whose two votes survive is decided by them.
 //! 3. A later commit is kept if it has all the effects that its footprint counts, if the names that it requires and the
@@ -25,6 +25,7 @@
 //! # Invariants
 //!
 //! - Nothing is invented: every row of the result has survived, or follows from data that has.
+//! - Everything before the safe date that the merge returns is kept, even if all disks are old copies.
 //! - Debits equal credits, because every kept transfer has both sides.
 //! - A transaction that is left out has no outcome, so its client can send it again. It is reported as a
 //!   [`RecoveryFinding`].
@@ -44,5 +45,5 @@ pub use collect::{
     ApplyStep, BackupCollector, Collector, KnownLogMarks, ReplicaLog, Salvage, SalvageBlock, SalvagedState,
 };
 pub use finding::{NamedAccount, OmissionCause, OmittedTransaction, RecoveryFinding};
-pub use merge::{Merge, MergeError, MergeOutput};
+pub use merge::{Merge, MergeError, MergeOutput, ResendDates};
 pub use plan::{GroupPlan, GroupRollback, RecoveryPlan};

@@ -3,6 +3,11 @@
 //! Choosing a replica repeats phase 1 of Paxos offline. Every chosen entry is on a majority, so the most up-to-date log
 //! of any majority has them all. Without a majority, a group is only certain up to the watermark of its best survivor.
 //!
+//! That argument needs current disks. An old copy, or a salvage from an earlier time, has forgotten what it helped to
+//! choose, so it does not vote if any other disk remembers that it had acknowledged more. But no disk can prove that it
+//! is current: all may be copies from one night. So the cut only says what the merge must check, and the date from which
+//! clients resend comes from [`certain_before`], which trusts no majority.
+//!
 //! # Invariants
 //!
 //! - A healthy group has exactly one source, which has not been rolled back.
@@ -12,9 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::log::lineage::{Leadership, LogMark};
+use drachma_protocol::log::record::RememberedAck;
 use drachma_protocol::message::changes::StreamOrigin;
-use drachma_protocol::model::{Members, Subject};
+use drachma_protocol::model::{Member, Members, Subject};
 use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::planted::planted;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::{Date, Moment};
 
@@ -35,6 +42,7 @@ pub struct RecoveryPlan {
     /// swap. A closed group looks like a lost one, so it may be among them.
     pub awaited: Vec<GroupId>,
     /// The cut: the sources have every row with a lower timestamp, or an earlier date. `None` if they have all rows.
+    /// Both assume that the healthy groups' disks are current.
     pub exact_until: Option<Moment>,
     /// Whether a backup is not used, because it has followed one branch of a forked log, and so may have half a
     /// transaction.
@@ -51,7 +59,10 @@ pub struct GroupPlan {
     pub voters: usize,
     /// The node whose state is used; `None` if none has one.
     pub chosen: Option<NodeId>,
-    /// Whether that state has everything that the group has acknowledged.
+    /// The collected voters that have less than another disk has seen them acknowledge. They do not vote.
+    pub old_copies: Vec<NodeId>,
+    /// Whether that state has everything that the group has acknowledged, provided that the other voters' disks are
+    /// current.
     pub is_healthy: bool,
     /// Whether a majority has forgotten chosen entries, for example because old copies of its disks were restored. The
     /// group may have written new entries since.
@@ -102,21 +113,69 @@ impl<'a> SalvageSource<'a> {
         std::iter::once(self.certain()).chain((!self.is_healthy).then_some(&self.contents.accepted))
     }
 
+    /// The date before which it has every row of its shards, even if all disks of its group are old copies.
+    ///
+    /// A later leader may have replaced the tail, so only chosen entries count. Elections after the last of them do not
+    /// count either: old copies that were started before they were collected hold one, which has today's date.
+    fn certain_before(self) -> Date {
+        let SalvagedState { chosen, elections, .. } = self.contents;
+        let last_write = chosen.lineage.mark(chosen.applied).map(|mark| chosen.lineage.last_write(mark));
+        let idle = elections.iter().filter(|(slot, _)| last_write.is_some_and(|mark| *slot >= mark.length));
+        idle.map(|(_, before)| before.date).fold(chosen.watermark.date.min(self.watermark.date), Date::min)
+    }
+
     fn salvaged_shards(self) -> impl Iterator<Item = &'a SalvagedShard> {
         self.summaries().flat_map(|summary| &summary.shards)
     }
 }
 
-/// Whether the voters that survive would elect a replica with this log. It then has every chosen entry.
-fn is_electable(best: &ReplicaLog, all: &[&ReplicaLog], members: &Members) -> bool {
-    let is_behind =
-        |log: &ReplicaLog| (log.accepted, log.length) <= (best.accepted, best.length) || log.length <= best.chosen;
-    let votes = members.voters.iter().filter(|voter| {
-        // A log that may be truncated cannot vote: it may have acknowledged entries that it no longer has.
-        all.iter()
-            .any(|own| own.node == voter.node && voter.is(own.incarnation) && !own.maybe_truncated && is_behind(own))
-    });
-    !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
+/// The date before which the sources have every row, however old their disks are. It only assumes that no group has
+/// written on old copies without leaving a trace of that.
+pub(super) fn certain_before(sources: &[SalvageSource<'_>]) -> Option<Date> {
+    let backups = sources.iter().filter(|source| source.group.is_none());
+    let backed_up = backups.map(|backup| backup.watermark.date).max().unwrap_or_default();
+    let owners = sources.iter().filter(|source| source.group.is_some() && source.salvaged_shards().count() > 0);
+    // The merge takes the keys of a healthy group from its replica, even if a backup is newer.
+    let date = |source: &SalvageSource<'_>| {
+        if source.is_healthy { source.certain_before() } else { source.certain_before().max(backed_up) }
+    };
+    owners.map(date).min()
+}
+
+/// The collected logs of a group, and what any collected disk has seen its voters acknowledge.
+struct Electorate<'a> {
+    logs: Vec<&'a ReplicaLog>,
+    acknowledged: Vec<RememberedAck>,
+}
+
+impl Electorate<'_> {
+    fn log_of(&self, voter: &Member) -> Option<&ReplicaLog> {
+        self.logs.iter().copied().find(|log| log.node == voter.node && voter.is(log.incarnation))
+    }
+
+    /// Whether a voter's log has less than it has acknowledged, and damage does not explain that.
+    ///
+    /// An election believes such a record only as far as its holder's own log goes, so that a wrong one cannot block
+    /// the group. Here a wrong one only makes the merge check more.
+    fn is_old_copy(&self, voter: &Member) -> bool {
+        let Some(log) = self.log_of(voter).filter(|log| !log.maybe_truncated) else { return false };
+        let mut known = self.acknowledged.iter().filter(|ack| ack.replica == voter.replica);
+        planted!(
+            Bug::RecoverCountsOldCopy => false,
+            else known.any(|ack| (log.accepted, log.reached) < (ack.ballot, ack.length))
+        )
+    }
+
+    /// Whether the voters that survive would elect a replica with this log. It then has every chosen entry.
+    fn elects(&self, best: &ReplicaLog, members: &Members) -> bool {
+        let is_behind =
+            |log: &ReplicaLog| (log.accepted, log.length) <= (best.accepted, best.length) || log.length <= best.chosen;
+        let votes = members.voters.iter().filter(|voter| {
+            // Neither an old copy nor a log that may be truncated can vote: it may lack entries that it has acknowledged.
+            !self.is_old_copy(voter) && self.log_of(voter).is_some_and(|own| !own.maybe_truncated && is_behind(own))
+        });
+        !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())
+    }
 }
 
 /// A collected replica with a state.
@@ -128,13 +187,13 @@ struct Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
-    fn could_lead(self, logs: &[&ReplicaLog]) -> bool {
+    fn could_lead(self, electorate: &Electorate<'_>) -> bool {
         // During a change of members, the old voters may have chosen entries, too.
         let mut members = self.contents.chosen.members.iter().chain(&self.contents.accepted.members);
         self.contents.stopped.is_none()
             && self.contents.accepted.members.is_some()
-            && members.all(|members| is_electable(self.log, logs, members))
-            && logs.iter().all(|other| other.chosen <= self.log.length)
+            && members.all(|members| electorate.elects(self.log, members))
+            && electorate.logs.iter().all(|other| other.chosen <= self.log.length)
     }
 
     /// Its chosen entries, without the elections at their end.
@@ -230,6 +289,9 @@ fn choose<'a>(
         candidates.extend(contents.as_ref().map(|contents| Candidate { salvage, log, contents }));
     }
 
+    let acknowledged = salvages.iter().flat_map(|salvage| &salvage.marks.acknowledged);
+    let acknowledged = acknowledged.filter(|(of, _)| *of == group).map(|(_, ack)| *ack).collect();
+    let electorate = Electorate { logs, acknowledged };
     let marks = chosen_marks(group, salvages, &candidates);
     let lost_rows = rollbacks.iter().filter(|found| found.group == group).map(|found| found.lacks);
     let has_all =
@@ -242,9 +304,9 @@ fn choose<'a>(
         let intact = (contents.stopped.is_some(), !contents.is_at_hole, contents.lost.is_empty());
         (!has_forked(*candidate), log.chosen.min(reach), log.accepted, reach, intact)
     });
-    let electable = candidates.iter().filter(|other| other.could_lead(&logs) && has_all(**other));
+    let electable = candidates.iter().filter(|other| other.could_lead(&electorate) && has_all(**other));
     let elected = electable.max_by_key(|other| (other.contents.lost.is_empty(), other.log.accepted, other.log.length));
-    let nodes = logs.iter().map(|log| log.node).collect::<BTreeSet<_>>().into_iter().collect();
+    let nodes = electorate.logs.iter().map(|log| log.node).collect::<BTreeSet<_>>().into_iter().collect();
     // If no survivor could be elected, the last candidate in the order above has lost the least.
     let Some(&best) = elected.or(candidates.last()) else {
         return (GroupPlan { group, nodes, ..GroupPlan::default() }, Vec::new());
@@ -256,7 +318,7 @@ fn choose<'a>(
     let mut sources = Vec::new();
     for candidate in std::iter::once(best).chain(rival) {
         let mut source = candidate.source(elected.is_some());
-        source.rolled_back = !has_all(candidate) && (candidate.could_lead(&logs) || has_forked(candidate));
+        source.rolled_back = !has_all(candidate) && (candidate.could_lead(&electorate) || has_forked(candidate));
         if source.rolled_back {
             // If the position of a fork is unknown, only the cluster's initial state is certain.
             for lost in marks.iter().copied().filter(|mark| !candidate.has(*mark)) {
@@ -275,11 +337,14 @@ fn choose<'a>(
     }
     assert!(elected.is_none() || sources.len() == 1, "the log of a healthy group has not forked");
 
+    let known_members = candidates.iter().flat_map(|candidate| &candidate.contents.chosen.members);
+    let old_copies = known_members.flat_map(|members| &members.voters).filter(|voter| electorate.is_old_copy(voter));
     let plan = GroupPlan {
         group,
         nodes,
         voters: best.contents.accepted.members.as_ref().map_or(0, |members| members.voters.len()),
         chosen: Some(best.log.node),
+        old_copies: old_copies.map(|voter| voter.node).collect::<BTreeSet<_>>().into_iter().collect(),
         is_healthy: elected.is_some(),
         rolled_back: sources[0].rolled_back,
         stopped: best.contents.stopped,

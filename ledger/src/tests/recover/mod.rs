@@ -5,6 +5,7 @@
 
 mod going_back;
 mod keys;
+mod old_copies;
 mod whole;
 
 use drachma_protocol::ids::{ClusterId, Incarnation, NodeId, ShardId};
@@ -74,7 +75,16 @@ fn disks(
         let node = NodeId(number);
         let incarnation = incarnation(number);
         let length = Slot(length as u64);
-        let replica = Some(ReplicaLog { group, node, incarnation, accepted, chosen, length, maybe_truncated: false });
+        let replica = Some(ReplicaLog {
+            group,
+            node,
+            incarnation,
+            accepted,
+            chosen,
+            length,
+            reached: length,
+            maybe_truncated: false,
+        });
         let salvage = Salvage {
             cluster: ClusterId(7),
             origin: origin.clone(),
@@ -104,6 +114,7 @@ fn survivor(fixture: &LedgerFixture, length: usize) -> Vec<Disk> {
 
 struct Recovered {
     plan: RecoveryPlan,
+    resend_from: Date,
     books: Replay,
     rows: Vec<Change>,
     findings: Vec<RecoveryFinding>,
@@ -161,25 +172,33 @@ fn merge_with<const N: usize>(
     let mut tip = BackupTip::EMPTY;
     let mut ids = Vec::new();
     let mut verifier = Verifier::new(&origin);
-    let mut all = Recovered { plan: merge.plan().clone(), books: Replay::new(&origin), rows: vec![], findings: vec![] };
+    let mut all = Recovered {
+        plan: merge.plan().clone(),
+        resend_from: Date(0),
+        books: Replay::new(&origin),
+        rows: vec![],
+        findings: vec![],
+    };
     let read = |salvage: usize, number: u64| Ok::<_, MergeError>(blocks[salvage][number as usize].clone());
-    merge.run(read, |merged| {
-        match merged {
-            MergeOutput::Finding(finding) => all.findings.push(finding),
-            MergeOutput::Part(part) => {
-                tip.advance(&part, 3).unwrap();
-                verifier.apply(&part, &tip, &mut ids).unwrap();
-                if let BackupPart::Changes(stretch) = &part {
-                    for rows in stretch.transactions() {
-                        all.books.apply(rows).unwrap();
+    all.resend_from = merge
+        .run(read, |merged| {
+            match merged {
+                MergeOutput::Finding(finding) => all.findings.push(finding),
+                MergeOutput::Part(part) => {
+                    tip.advance(&part, 3).unwrap();
+                    verifier.apply(&part, &tip, &mut ids).unwrap();
+                    if let BackupPart::Changes(stretch) = &part {
+                        for rows in stretch.transactions() {
+                            all.books.apply(rows).unwrap();
+                        }
+                        all.rows.extend(stretch.rows.iter().cloned());
                     }
-                    all.rows.extend(stretch.rows.iter().cloned());
+                    part.apply_keys_and_checks(&tip, &mut all.books).unwrap();
                 }
-                part.apply_keys_and_checks(&tip, &mut all.books).unwrap();
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        })?
+        .safe;
     ids.sort_unstable();
     assert!(ids.windows(2).all(|pair| pair[0] != pair[1]), "an id has two outcomes");
     assert!(tip.has_keys_at(tip.end) && verifier.sums().is_ok());

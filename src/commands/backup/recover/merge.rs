@@ -10,6 +10,7 @@ use drachma_ledger::backup::ReplayError;
 use drachma_ledger::recover::{BackupCollector, GroupRollback, KnownLogMarks, Merge, MergeError, MergeOutput, Salvage};
 use drachma_protocol::placement::access::AccessVersion;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::Date;
 
 use super::file::{self, CollectedNode, NodeUsers, SalvageFile};
 use super::report::RecoveryReport;
@@ -69,7 +70,8 @@ pub(super) fn url(path: &Path) -> Result<&str, Failure> {
 
 /// Merges the files in `directory`, shows the result, and asks whether to keep it.
 pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Result<(), Failure> {
-    let SalvageSet { mut files, mut warnings, mut users, newest_access_version } = open_all(directory)?;
+    let SalvageSet { mut files, mut warnings, mut users, newest_access_version, mut confirmed_by_voters } =
+        open_all(directory)?;
     let _lock = lock_directory(directory)?;
     let result = directory.join(BACKUP);
     let report_path = directory.join(REPORT);
@@ -81,7 +83,9 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if let Some(url) = &args.backup {
+        let collected_list = users.list.clone();
         files.push(runtime.block_on(salvage_from_backup(url, args.key.as_deref(), directory, &mut users))?);
+        confirmed_by_voters = confirmed_by_voters.filter(|_| users.list == collected_list);
     }
 
     // Never fall back to an older access list than the nodes once had: it may admit revoked users.
@@ -105,10 +109,10 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
     // If the merge finds that a group was rolled back, start over. That group then gets an earlier watermark, below the
     // first row that it lacks.
     let mut rollbacks = Vec::new();
-    let (report, mut builder, resend_from) = loop {
+    let (report, mut builder, resend) = loop {
         let merge = Merge::new(&salvages, &rollbacks)?;
         let mut all_warnings = warnings.clone();
-        if args.backup.is_none() && merge.plan().exact_until.is_some() {
+        if args.backup.is_none() {
             all_warnings.push(NO_BACKUP.to_owned());
         }
         let mut report = RecoveryReport::new(&report_path, merge.plan(), all_warnings)?;
@@ -131,11 +135,11 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
             written.map_err(Interruption::Failed)
         };
         match merge.run(read, write) {
-            Ok(resend_from) => break (report, builder, resend_from),
+            Ok(resend) => break (report, builder, resend),
             Err(Interruption::Failed(failure)) => return Err(failure),
             Err(Interruption::RolledBack(found)) => {
                 warnings.push(format!(
-                    "{} lacks its part of a transaction of {}, so it is merged as a group that went back in time. If \
+                    "{} seems to lack its part of the transactions since {}, so it is merged as a group that went back in time. If \
                      its nodes have run since they were collected, collect them again instead",
                     found.group,
                     date::show(found.lacks.date.0)
@@ -147,9 +151,11 @@ pub(super) fn merge(directory: &Path, args: &MergeArgs, format: Format) -> Resul
 
     // The result gets its final name only after it is verified, and the user has accepted the losses.
     runtime.block_on(builder.flush())?;
+    // Old copies of disks say nothing about the access list at the time when they were collected.
+    users.confirmed = users.confirmed.max(confirmed_by_voters.map(|collected| collected.min(resend.safe)));
     runtime.block_on(builder.add_users(&users))?;
     let verified = runtime.block_on(verify(url(&draft)?))?;
-    report.end(&verified, resend_from, format)?;
+    report.end(&verified, resend, format)?;
     if !args.yes {
         confirm::confirm(&format!("this accepts these losses, and writes {}", result.display()))?;
     }
@@ -166,6 +172,8 @@ struct SalvageSet {
     users: KnownUsers,
     /// The newest access list that one of the nodes has ever stored.
     newest_access_version: Option<AccessVersion>,
+    /// When the first node was collected, if a majority of the placement group is among the nodes.
+    confirmed_by_voters: Option<Date>,
 }
 
 fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
@@ -207,6 +215,7 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
     }
     // Only a majority of the placement group rules out a later list on the lost disks.
     let voters = map.access_sources();
+    let mut confirmed_by_voters = None;
     if users.list.is_some() && !voters.iter().any(|voter| lists.get(voter) == Some(&users.list)) {
         let holders = lists.iter().filter(|(_, list)| **list == users.list).map(|(node, _)| *node);
         warnings.push(format!(
@@ -215,10 +224,10 @@ fn open_all(directory: &Path) -> Result<SalvageSet, Failure> {
             output::list(holders)
         ));
     } else if 2 * voters.iter().filter(|voter| access_versions.contains_key(voter)).count() > voters.len() {
-        users.confirmed = first_collected.map(|(date, _)| date);
+        confirmed_by_voters = first_collected.map(|(date, _)| date);
     }
     let newest_access_version = access_versions.into_values().max_by_key(|version| version.rank());
-    Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version })
+    Ok(SalvageSet { files: files.into_values().collect(), warnings, users, newest_access_version, confirmed_by_voters })
 }
 
 /// A backup as one more salvage, in a temporary file. Its users are merged into `users`.
@@ -240,7 +249,7 @@ async fn salvage_from_backup(
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     with_progress(&backup, "read", read).await?;
     let contents = Some(collector.finish(|block| file.push(block))?);
-    let marks = KnownLogMarks { seen: backup.marks(), dismissed: Vec::new() };
+    let marks = KnownLogMarks { seen: backup.marks(), ..KnownLogMarks::default() };
     file.add(Salvage { cluster: backup.cluster(), origin: backup.origin().clone(), replica: None, contents, marks });
     Ok(file)
 }

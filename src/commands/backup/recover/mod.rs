@@ -29,7 +29,8 @@ use crate::local::tls;
     args_conflicts_with_subcommands = true,
     after_help = "Stop all nodes first. With --into, one command collects, merges and restores; the new cluster gets the nodes and \
                   groups of --config. If the disks are on several machines, run `collect` on each, then `merge`, then `drachma \
-                  backup restore`. Acknowledged payments may be lost: read docs/operations/recover.md first."
+                  backup restore`. Acknowledged payments may be lost even if the exit status is 0, so resend them from the date in the \
+                  report. Read docs/operations/recover.md first."
 )]
 pub(crate) struct RecoverArgs {
     #[command(subcommand)]

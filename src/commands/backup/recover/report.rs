@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 
 use drachma_backup::VerificationReport;
 use drachma_formats::date;
-use drachma_ledger::recover::{GroupPlan, LostRows, NamedAccount, OmittedTransaction, RecoveryFinding, RecoveryPlan};
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_ledger::recover::{
+    GroupPlan, LostRows, NamedAccount, OmittedTransaction, RecoveryFinding, RecoveryPlan, ResendDates,
+};
+use drachma_protocol::time::Timestamp;
 use serde_json::json;
 
 use super::{begin_file, path_error, unfinished_path};
@@ -19,7 +21,9 @@ use crate::cli::output::{self, Cell, Format, Object};
 const EXAMPLES_SHOWN: usize = 3;
 /// The number of shards that the terminal gets in a list.
 const SHARDS_SHOWN: usize = 8;
-const GROUP_COLUMNS: [&str; 7] = ["group", "state", "collected", "voters", "used", "stopped_at", "mark"];
+const GROUP_COLUMNS: [&str; 8] = ["group", "state", "collected", "old_copies", "voters", "used", "stopped_at", "mark"];
+/// The one loss that leaves no trace and no bound: the later entries of such a group look like a complete history.
+const ASSUMPTION: &str = "no group has served clients from old copies of its disks without being detected";
 
 pub(super) struct RecoveryReport {
     file: BufWriter<File>,
@@ -40,6 +44,13 @@ impl RecoveryReport {
     pub(super) fn new(path: &Path, plan: &RecoveryPlan, mut warnings: Vec<String>) -> Result<RecoveryReport, Failure> {
         if plan.ignores_backup {
             warnings.push("the backup is not used, because it was continued after a group went back".to_owned());
+        }
+        for GroupPlan { group, old_copies, .. } in plan.groups.iter().filter(|plan| !plan.old_copies.is_empty()) {
+            warnings.push(format!(
+                "OLD COPY: the data of {} has less than {group} has seen it acknowledge, so it does not count as a voter. If a \
+                 newer disk exists, or the salvage file is from an earlier time, collect it again",
+                output::list(old_copies)
+            ));
         }
         let file = BufWriter::new(begin_file(path)?);
         Ok(RecoveryReport { file, path: unfinished_path(path), plan: plan.clone(), warnings, kinds: BTreeMap::new() })
@@ -90,9 +101,15 @@ impl RecoveryReport {
     pub(super) fn end(
         mut self,
         verified: &VerificationReport,
-        resend_from: Option<Date>,
+        resend: ResendDates,
         format: Format,
     ) -> Result<(), Failure> {
+        if resend.safe.0 > date::now() {
+            let warning = "the cluster's dates are ahead of this machine's clock, so choose the requests to resend by the dates \
+                           in their receipts, not by your own clock";
+            output::remark(format!("warning: {warning}"));
+            self.warnings.push(warning.to_owned());
+        }
         let RecoveryPlan { groups, damaged, missing, awaited, .. } = &self.plan;
         let mut lost = Vec::new();
         for plan in groups {
@@ -109,11 +126,14 @@ impl RecoveryReport {
         let groups = groups.iter().map(|group| Object(GROUP_COLUMNS.into_iter().zip(group_row(group)).collect()));
         let [damaged, missing] = [damaged, missing].map(|all| all.iter().map(ToString::to_string).collect::<Vec<_>>());
         let counts: BTreeMap<_, _> = self.kinds.iter().map(|(kind, found)| (*kind, found.count)).collect();
-        let resend = resend_from.map(|date| date.0);
+        let resend_from = date::show(resend.safe.0);
+        let if_current = resend.if_current.map(|date| date::show(date.0));
         let summary = json!({
             "kind": "summary",
-            "resend_from": resend.map(date::show),
-            "resend_from_us": resend,
+            "resend_from": resend_from,
+            "resend_from_us": resend.safe.0,
+            "resend_from_if_current": if_current,
+            "assumes": ASSUMPTION,
             "groups": groups.collect::<Vec<_>>(),
             "damaged_shards": damaged,
             "missing_shards": missing,
@@ -138,11 +158,21 @@ impl RecoveryReport {
             "The result is verified: it has {}.",
             drachma_admin::count(verified.transactions, "transaction")
         ))?;
-        let Some(resend) = resend.map(date::show) else { return Ok(output::line("Nothing is lost.")?) };
-        Ok(output::line(format!(
-            "Transactions from {resend} on may be missing, in any group, and some have left no trace.\n\
+        output::line(format!(
+            "Transactions from {resend_from} on may be missing, in any group, and some have left no trace.\n\
              Resend every request since then that was committed or unknown, under its name or id, and in its order.\n\
-             The result may differ where the report says `order`, and for conditions, sweeps and holds that expire."
+             The result may differ where the report says `order`, and for conditions, sweeps and holds that expire.\n\
+             That date assumes that {ASSUMPTION}."
+        ))?;
+        if resend.if_current == Some(resend.safe) {
+            return Ok(());
+        }
+        let needed = if_current.map_or_else(
+            || "only requests with an unknown outcome need resending".to_owned(),
+            |date| format!("you may begin at {date}"),
+        );
+        Ok(output::line(format!(
+            "No disk can prove that it is not an old copy. If you know that none of these is one, {needed}."
         ))?)
     }
 }
@@ -159,13 +189,14 @@ fn group_row(group: &GroupPlan) -> Vec<Cell> {
         GroupPlan { stopped: Some(_), .. } => "an entry cannot be applied",
         GroupPlan { rolled_back: true, .. } => "went back in time",
         GroupPlan { is_healthy: true, .. } => "healthy",
-        _ if 2 * group.nodes.len() <= group.voters => "majority lost",
+        _ if 2 * group.nodes.len().saturating_sub(group.old_copies.len()) <= group.voters => "majority lost",
         _ => "too few intact replicas",
     };
     vec![
         Cell::text(group.group),
         Cell::text(state),
         Cell::list(&group.nodes),
+        Cell::list(&group.old_copies),
         Cell::number(group.voters),
         Cell::maybe(group.chosen),
         group.stopped.map_or(Cell::None, Cell::number),

@@ -159,6 +159,7 @@ fn collect(group: &Group, origin: &StreamOrigin, remains: SurvivingLog) -> Vec<(
             accepted: BALLOT,
             chosen: Slot(chosen as u64),
             length: Slot(length as u64),
+            reached: Slot(length as u64),
             maybe_truncated: false,
         });
         (
