@@ -483,6 +483,10 @@ bugs! {
         "A recovery keeps a committed transaction although some of its effects are lost.";
     RecoverSkipsEntry = "recover-skips-entry", Safety: "A recovery leaves out all of an entry that panics.";
     RecoverTrustsTail = "recover-trusts-tail", Safety: "A recovery adopts everything that a survivor has accepted.";
+    RecoverCountsOldCopy = "recover-counts-old-copy", Safety:
+        "A recovery counts a disk as a voter although another one proves that it is an old copy.";
+    RecoverClaimsNoLoss = "recover-claims-no-loss", Safety:
+        "A recovery says that nothing is lost if every group has a majority of disks.";
     RecoverStaleKeys = "recover-stale-keys", Safety: "A recovery takes the keys of a shard from its oldest copy.";
     // Erasure.
     IdleGroupKeepsValues = "idle-group-keeps-values", Safety: "An idle leader logs no entry when an old value is due.";

@@ -216,13 +216,15 @@ const BOOKS: &[&str] = &[
 
 /// What disasters take, and the kinds of findings of their recoveries.
 const DISASTERS: &[&str] = &[
-    "nothing lost",
+    "all healthy",
     "majority lost",
     "shard lost",
     "entry stopped",
     "backup merged",
     "current survivor",
     "went back",
+    "old copy recognised",
+    "old copy unnoticed",
     "undecided",
     "incomplete",
     "dependent",

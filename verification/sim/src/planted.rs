@@ -359,6 +359,10 @@ fn options_for(bug: Bug) -> &'static str {
         // A backup shows that the tail of a deposed leader was not chosen.
         Bug::RecoverTrustsTail => "disasters=40,stream=40000,shard-moves=0,policies=0,members=0",
         Bug::RecoverKeepsHalf => "disasters=40",
+        // No other group may remember how far this one has come.
+        Bug::RecoverCountsOldCopy | Bug::RecoverClaimsNoLoss => {
+            "disasters=40,groups=1,placement=0,policies=0,members=0,shard-moves=0,stream=0,books=0,safety=5s"
+        }
         // A backup or a move leaves a second copy of a shard.
         Bug::RecoverStaleKeys => "disasters=20,stream=40000,shard-moves=400000",
         Bug::AccountRepliesStay | Bug::NamesStay | Bug::HomeAtBirthShard => "account-moves=100,shard-moves=400000",

@@ -39,7 +39,7 @@ use drachma_protocol::wire::codec::to_vec;
 use super::{Checker, ChosenEntry, FinalState, SentReply, Verdict};
 use crate::faults::Swarm;
 use crate::shape::ClusterShape;
-use recovery::{Disaster, Recoveries};
+use recovery::{Disaster, OldCopyRecovery, Recoveries};
 use replay::{ReplayState, SerialOrder};
 
 /// Checks timestamps and watermarks, and everything that is read at a cut.
@@ -299,6 +299,12 @@ impl Checker for Cut {
     fn on_disaster(&mut self, disaster: &Disaster<'_>) -> Verdict {
         let Disaster { at, plan, .. } = disaster;
         self.check_disaster(disaster).map_err(|text| format!("a recovery at {at} us: {text}; the plan is {plan:?}"))
+    }
+
+    fn on_old_copies(&mut self, recovery: &OldCopyRecovery<'_>) -> Verdict {
+        let OldCopyRecovery { at, plan, .. } = recovery;
+        let checked = self.recoveries.as_mut().map_or(Ok(()), |recoveries| recoveries.check_old_copies(recovery));
+        checked.map_err(|text| format!("a recovery from old copies at {at} us: {text}; the plan is {plan:?}"))
     }
 
     fn at_end(&mut self, end: &FinalState<'_>) -> Verdict {

@@ -125,7 +125,7 @@ use crate::faults::Swarm;
 use crate::history::{History, ReadRecord, TransferRecord};
 use crate::shape::ClusterShape;
 use crate::users::Rights;
-use cut::recovery::Disaster;
+use cut::recovery::{Disaster, OldCopyRecovery};
 use versions::Versions;
 
 /// The kind of property that was violated.
@@ -516,6 +516,11 @@ pub trait Checker {
     /// A recovery has merged the disks that would survive a simulated loss of a majority. The run itself continues
     /// unharmed.
     fn on_disaster(&mut self, _disaster: &Disaster<'_>) -> Verdict {
+        Ok(())
+    }
+
+    /// The same for disks of which some are old copies.
+    fn on_old_copies(&mut self, _recovery: &OldCopyRecovery<'_>) -> Verdict {
         Ok(())
     }
 

@@ -26,6 +26,14 @@ fn bugs_of_replication_commits_and_payments_are_found() {
 }
 
 #[test]
+fn a_recovery_that_trusts_old_copies_is_found() {
+    for (bug, text) in [(Bug::RecoverClaimsNoLoss, "before the report's date"), (Bug::RecoverCountsOldCopy, "proves")] {
+        let found = find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG));
+        assert!(found.as_ref().is_some_and(|(_, violation)| violation.text.contains(text)), "{bug:?}: {found:?}");
+    }
+}
+
+#[test]
 fn the_bugs_of_init_are_found() {
     for bug in [
         Bug::EmptiedFounderVotes,

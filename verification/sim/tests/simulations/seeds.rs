@@ -167,7 +167,7 @@ fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
         let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
         REAL.run_plan(&Plan { seed, with }, TraceRetention::NOTHING, u64::MAX)
     };
-    let mut missing = vec!["nothing lost", "majority lost"];
+    let mut missing = vec!["all healthy", "majority lost", "old copy recognised"];
     for seed in 0..12 {
         let outcome = run(seed, 12);
         assert!(!outcome.verdict.has_failed(), "seed {seed}: {}", outcome.verdict);

@@ -12,6 +12,9 @@
 //! Each transaction of the result is whole and has happened, every other one with a trace is listed, and with current
 //! survivors none is missing. The keys are those that the kept requests give when they run in order. `resend` then
 //! plays the clients.
+//!
+//! Old copies of disks may look healthy, so a recovery from them is only held to its report: it must have every row,
+//! and every answer that a client has received, from before the date at which resending begins.
 
 mod resend;
 
@@ -57,7 +60,7 @@ pub struct Disaster<'a> {
     pub is_current: bool,
     /// The rows on the replicas that it has used.
     pub traces: Vec<Change>,
-    /// The date from which its report tells clients to resend.
+    /// The date from which its report tells clients to resend if no disk is an old copy.
     pub resend_from: Option<Date>,
     /// The origin of the result.
     pub origin: &'a StreamOrigin,
@@ -65,6 +68,26 @@ pub struct Disaster<'a> {
     pub parts: &'a [BackupPart],
     /// The report.
     pub findings: Vec<RecoveryFinding>,
+}
+
+/// A recovery from disks of which any may be an old copy.
+pub struct OldCopyRecovery<'a> {
+    /// The simulated time in microseconds.
+    pub at: u64,
+    pub plan: &'a RecoveryPlan,
+    /// The date from which its report tells clients to resend.
+    pub resend_from: Date,
+    /// The origin of the result.
+    pub origin: &'a StreamOrigin,
+    /// The backup that the recovery has written.
+    pub parts: &'a [BackupPart],
+}
+
+/// The part of an [`OldCopyRecovery`] that is compared with the clients' answers at the end.
+struct OldCopyResult {
+    at: u64,
+    resend_from: Date,
+    outcomes: BTreeMap<TxnId, Outcome>,
 }
 
 /// The replica whose state stands for a group.
@@ -103,6 +126,7 @@ pub(super) struct Recoveries {
     /// The transactions in all logs, by the checksums of their digests.
     requests: BTreeMap<u128, Transaction>,
     results: Vec<RecoveryResult>,
+    old_copy_results: Vec<OldCopyResult>,
 }
 
 /// Transactions without their keys, each side of a transfer as a row of its own.
@@ -405,6 +429,20 @@ impl Recoveries {
         tails.try_for_each(|row| result.stream.check_contains(row, false, "which a healthy group has"))
     }
 
+    /// The result is a valid backup, and has every row from before the report's date.
+    pub(super) fn check_old_copies(&mut self, recovery: &OldCopyRecovery<'_>) -> Verdict {
+        let OldCopyRecovery { at, resend_from, origin, parts, .. } = *recovery;
+        verify(origin, parts, &backup::tips(origin, parts)?)?;
+        let stream = Stream::of(backup::rows(parts));
+        for WrittenRow { row, .. } in self.written_rows.iter().filter(|written| written.row.at.date < resend_from) {
+            // A slow clock may date it early although it follows a lost change of its account's state.
+            let may_differ = transition(&row.what).is_some();
+            stream.check_contains(row, may_differ, "which is before the report's date")?;
+        }
+        self.old_copy_results.push(OldCopyResult { at, resend_from, outcomes: stream.outcomes });
+        Ok(())
+    }
+
     /// The first commands of an entry that panics are kept, and nothing after them is applied.
     fn check_panicking_entry(
         &self,
@@ -439,13 +477,19 @@ impl Recoveries {
     /// Checks all results against the rows of the whole run.
     pub(super) fn check(&self, end: &FinalState<'_>) -> Verdict {
         let truth = Stream::of(self.written_rows.iter().map(|fact| &fact.row));
+        for OldCopyResult { at, resend_from, outcomes } in &self.old_copy_results {
+            check_answers(outcomes, *at, &truth, end, |moment| moment.date < *resend_from).map_err(|text| {
+                format!("a recovery from old copies at {at} us, complete before {resend_from:?}: {text}")
+            })?;
+        }
         self.results.iter().try_for_each(|result| {
+            let is_exact = |moment: Moment| result.is_exact(moment.timestamp);
             let mut transactions = result.stream.transactions.keys();
             transactions
                 .try_for_each(|place| result.check_transaction(*place, &truth))
                 .and_then(|()| result.check_future_rows(&self.written_rows[result.applied..]))
                 .and_then(|()| result.check_closed_periods(&self.written_rows))
-                .and_then(|()| result.check_answers(&truth, end))
+                .and_then(|()| check_answers(&result.stream.outcomes, result.at, &truth, end, is_exact))
                 .and_then(|()| resend::check(self, result, &truth))
                 .map_err(|text| format!("a recovery at {} us: {text}; the plan is {:?}", result.at, result.plan))
         })
@@ -648,26 +692,32 @@ impl RecoveryResult {
         let mut rows = facts.iter().map(|fact| &fact.row).filter(is_closed);
         rows.try_for_each(|row| self.stream.check_contains(row, false, "which is in a closed period"))
     }
+}
 
-    /// Checks that the result has every outcome from before the cut that a client had received. Some rejections are not
-    /// recorded.
-    fn check_answers(&self, truth: &Stream, FinalState { history, .. }: &FinalState<'_>) -> Verdict {
-        let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
-        let transactions = history.all_transactions();
-        let transactions =
-            transactions.filter(|(_, record)| record.transaction.writes()).map(|(txn, record)| (txn, record.outcome()));
-        let late = truth.transactions.iter().filter(|((at, _), _)| !self.is_exact(*at));
-        let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
-        let late: BTreeMap<_, _> = late.into_iter().collect();
-        for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
-            let Some((_, outcome)) = answer.filter(|(at, _)| *at < self.at) else { continue };
-            if truth.outcomes.get(txn) == Some(&outcome) && self.stream.outcomes.get(txn) != Some(&outcome) {
-                return Err(format!(
-                    "{txn} was answered with {outcome:?}, and has {:?}",
-                    self.stream.outcomes.get(txn)
-                ));
-            }
+/// Checks that a result has every outcome that a client had received by the time of the disaster, and whose moment
+/// `is_promised`. Some rejections are not recorded.
+fn check_answers(
+    outcomes: &BTreeMap<TxnId, Outcome>,
+    disaster_at: u64,
+    truth: &Stream,
+    FinalState { history, .. }: &FinalState<'_>,
+    is_promised: impl Fn(Moment) -> bool,
+) -> Verdict {
+    let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
+    let transactions = history.all_transactions();
+    let transactions =
+        transactions.filter(|(_, record)| record.transaction.writes()).map(|(txn, record)| (txn, record.outcome()));
+    let late = truth
+        .transactions
+        .iter()
+        .filter(|((timestamp, _), (date, _))| !is_promised(Moment { date: *date, timestamp: *timestamp }));
+    let late = late.flat_map(|((_, txn), (_, rows))| rows.iter().filter_map(|row| decided(*txn, row)));
+    let late: BTreeMap<_, _> = late.into_iter().collect();
+    for (txn, answer) in transfers.chain(transactions).filter(|(txn, _)| !late.contains_key(*txn)) {
+        let Some((_, outcome)) = answer.filter(|(at, _)| *at < disaster_at) else { continue };
+        if truth.outcomes.get(txn) == Some(&outcome) && outcomes.get(txn) != Some(&outcome) {
+            return Err(format!("{txn} was answered with {outcome:?}, and has {:?}", outcomes.get(txn)));
         }
-        Ok(())
     }
+    Ok(())
 }

@@ -3,7 +3,9 @@
 //!
 //! A disaster only reads: it has its own random stream, and the run continues as if nothing had happened. A replica
 //! survives with what its disk has called durable. Up to two groups keep only a minority, or nothing; each of the
-//! others keeps a random majority.
+//! others keeps a random majority. Half of the drills are followed by one on [`old_copies`] of the disks.
+
+mod old_copies;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -13,7 +15,7 @@ use drachma_ledger::backup::chain::{BackupHeader, BackupPart};
 use drachma_ledger::lsm::{MemoryDevice, catch_holes};
 use drachma_ledger::recover::{
     ApplyStep, BackupCollector, Collector, KnownLogMarks, Merge, MergeOutput, RecoveryFinding, RecoveryPlan,
-    ReplicaLog, Salvage, SalvageBlock, SalvagedState,
+    ReplicaLog, ResendDates, Salvage, SalvageBlock, SalvagedState,
 };
 use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId, Slot};
@@ -33,6 +35,7 @@ use crate::world::cluster::memberships::Membership;
 use crate::world::cluster::nodes::Nodes;
 use crate::world::context::Context;
 use crate::world::events::Event;
+use old_copies::DiskCopies;
 
 /// The interval between searches for replicas whose accepted entries were superseded, in microseconds.
 const POLL_EVERY: u64 = 250_000;
@@ -52,6 +55,7 @@ pub(crate) struct DisasterDrills {
     tries: u32,
     /// Earlier states of replicas that had accepted entries in whose slots others were chosen.
     deposed: BTreeMap<(GroupId, Slot), Survivor>,
+    copies: DiskCopies,
     /// The backup that the last recovery has made.
     result: Option<(BackupHeader, Vec<BackupPart>)>,
 }
@@ -80,9 +84,48 @@ struct Survivors {
     poisoned: Option<(Ledger, ApplyStep, PanickingEntry)>,
 }
 
+/// The salvages of the survivors and perhaps the backup, each with its encoded blocks.
+#[derive(Default)]
+struct Collected {
+    salvages: Vec<Salvage>,
+    blocks: Vec<Vec<Vec<u8>>>,
+}
+
+struct Merged {
+    parts: Vec<BackupPart>,
+    findings: Vec<RecoveryFinding>,
+    resend: ResendDates,
+}
+
+impl Collected {
+    fn run(&self, merge: Merge<'_>) -> Result<Merged, Failure> {
+        let mut parts = Vec::new();
+        let mut findings = Vec::new();
+        let read = |salvage: usize, block: u64| -> Result<SalvageBlock, Failure> {
+            Ok(from_slice(&self.blocks[salvage][block as usize])?)
+        };
+        let resend = merge.run(read, |merged| {
+            match merged {
+                MergeOutput::Part(part) => parts.push(part),
+                MergeOutput::Finding(finding) => findings.push(finding),
+            }
+            Ok(())
+        })?;
+        Ok(Merged { parts, findings, resend })
+    }
+}
+
 impl DisasterDrills {
     pub(crate) fn new(count: u64, rng: Rng) -> DisasterDrills {
-        DisasterDrills { rng, left: count, due: None, tries: 0, deposed: BTreeMap::new(), result: None }
+        DisasterDrills {
+            rng,
+            left: count,
+            due: None,
+            tries: 0,
+            deposed: BTreeMap::new(),
+            copies: DiskCopies::default(),
+            result: None,
+        }
     }
 
     /// The result of the last recovery, in a few runs: a second world costs more than all recoveries.
@@ -97,6 +140,7 @@ impl DisasterDrills {
         }
         self.remember_deposed(cluster);
         let now = ctx.now;
+        self.copies.take_if_due(now, cluster);
         let swarm = ctx.swarm;
         let is_due = self.due.is_some_and(|due| due <= now);
         let is_in_doubt = is_due && has_votes_in_doubt(ctx, cluster);
@@ -113,6 +157,10 @@ impl DisasterDrills {
             self.tries = 0;
             if let Err(error) = self.run_drill(ctx, cluster, &mut rng) {
                 ctx.fail("cut", ViolationClass::Safety, format!("a recovery at {now} us: {error}"));
+            } else if rng.chance(50)
+                && let Err(error) = self.copies.run_drill(ctx, cluster, &mut rng)
+            {
+                ctx.fail("cut", ViolationClass::Safety, format!("a recovery from old copies at {now} us: {error}"));
             }
         } else if is_due && has_begun {
             pause = 1 + exponential(&mut rng, 2 * (swarm.network.mean_delay + swarm.disk.mean_sync));
@@ -140,59 +188,24 @@ impl DisasterDrills {
     /// Draws the survivors, recovers from them, and shows the result to the checkers.
     fn run_drill(&mut self, ctx: &mut Context<'_>, cluster: &Cluster, rng: &mut Rng) -> Result<(), Failure> {
         let surviving = Survivors::draw(ctx, cluster, self, rng);
-        let shape = &ctx.swarm.shape;
-        let layout = shape.map.layout.clone();
-        let accounts = shape.accounts;
-        let initial_balance = shape.initial_balance;
-        let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
         let has_backup = !ctx.history.backup.is_empty() && rng.chance(50);
-
-        // Collect each survivor, and perhaps the backup. The results are encoded and decoded, as if they were files.
-        let mut salvages = Vec::<Salvage>::new();
-        let mut blocks = Vec::new();
-        for survivor in surviving.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
-            let (contents, own) = survivor
-                .map_or_else(|| collect_backup(ctx), |survivor| surviving.collect(ctx, &cluster.nodes, survivor))?;
-            let replica = survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node, &survivor.recovered));
-            let mut marks = KnownLogMarks::default();
-            if let Some(survivor) = survivor {
-                marks.add(survivor.group, &survivor.recovered);
-            }
-            salvages.push(from_slice(&to_vec(&Salvage {
-                cluster: cluster.nodes.cluster_id(),
-                origin: origin.clone(),
-                replica,
-                contents,
-                marks,
-            }))?);
-            blocks.push(own);
-        }
+        let collected = surviving.collect_all(ctx, &cluster.nodes, has_backup)?;
+        let Collected { salvages, blocks } = &collected;
         if salvages.iter().all(|salvage| salvage.contents.is_none()) {
             return Ok(());
         }
 
         // Merge them into a new backup.
-        let merge = Merge::new(&salvages, &[])?;
+        let merge = Merge::new(salvages, &[])?;
         let plan = merge.plan().clone();
         let origin = merge.origin();
         let Some(used) = surviving.used_replicas(cluster, &plan)? else { return Ok(()) };
-        let mut parts = Vec::new();
-        let mut findings = Vec::new();
-        let read = |salvage: usize, block: u64| -> Result<SalvageBlock, Failure> {
-            Ok(from_slice(&blocks[salvage][block as usize])?)
-        };
-        let merged = merge.run(read, |merged| {
-            match merged {
-                MergeOutput::Part(part) => parts.push(part),
-                MergeOutput::Finding(finding) => findings.push(finding),
-            }
-            Ok(())
-        });
-        let resend_from = merged.map_err(|error| format!("{error}; the plan is {plan:?}"))?;
+        let Merged { parts, findings, resend } =
+            collected.run(merge).map_err(|error| format!("{error}; the plan is {plan:?}"))?;
 
         // The checkers also need the rows of the survivors that the plan has used.
         let mut traces = Vec::new();
-        for (survivor, blocks) in surviving.survivors.iter().zip(&blocks) {
+        for (survivor, blocks) in surviving.survivors.iter().zip(blocks) {
             let is_used =
                 plan.groups.iter().any(|own| own.group == survivor.group && own.chosen == Some(survivor.node));
             for block in blocks.iter().filter(|_| is_used) {
@@ -214,7 +227,7 @@ impl DisasterDrills {
             has_backup,
             is_current,
             traces,
-            resend_from,
+            resend_from: resend.if_current,
             origin: &origin,
             parts: &parts,
             findings,
@@ -339,6 +352,29 @@ impl Survivors {
         }
     }
 
+    /// Collects each survivor, and perhaps the backup. The results are encoded and decoded, as if they were files.
+    fn collect_all(&self, ctx: &Context<'_>, nodes: &Nodes, has_backup: bool) -> Result<Collected, Failure> {
+        let shape = &ctx.swarm.shape;
+        let layout = shape.map.layout.clone();
+        let accounts = shape.accounts;
+        let initial_balance = shape.initial_balance;
+        let origin = StreamOrigin { layout, accounts, initial_balance, ancestors: Vec::new() };
+        let mut collected = Collected::default();
+        for survivor in self.survivors.iter().map(Some).chain(has_backup.then_some(None)) {
+            let (contents, blocks) =
+                survivor.map_or_else(|| collect_backup(ctx), |survivor| self.collect(ctx, nodes, survivor))?;
+            let replica = survivor.map(|survivor| ReplicaLog::new(survivor.group, survivor.node, &survivor.recovered));
+            let mut marks = KnownLogMarks::default();
+            if let Some(survivor) = survivor {
+                marks.add(survivor.group, &survivor.recovered);
+            }
+            let salvage = Salvage { cluster: nodes.cluster_id(), origin: origin.clone(), replica, contents, marks };
+            collected.salvages.push(from_slice(&to_vec(&salvage))?);
+            collected.blocks.push(blocks);
+        }
+        Ok(collected)
+    }
+
     /// Collects a survivor, from the real snapshot if its disk still has it with all rows.
     fn collect(
         &self,
@@ -373,8 +409,8 @@ impl Survivors {
     }
 
     /// The log that the plan uses for each group. Returns `None` if the plan mistakes an outdated replica for a healthy
-    /// group. That is unavoidable for a sole voter unless another group has seen a later state, so recovery guarantees
-    /// nothing then.
+    /// group. That is unavoidable for a sole voter unless another group has seen a later state, and
+    /// [`old_copies`] checks what recovery still guarantees then.
     ///
     /// A group that the plan calls healthy must have every entry that any replica has applied, and the plan must call
     /// every `sound` group healthy.
@@ -462,7 +498,7 @@ fn collect_backup(ctx: &Context<'_>) -> Result<(Option<SalvagedState>, Vec<Vec<u
 
 fn count_coverage(ctx: &mut Context<'_>, Disaster { plan, stop, has_backup, is_current, findings, .. }: &Disaster<'_>) {
     let cases = [
-        ("nothing lost", plan.exact_until.is_none()),
+        ("all healthy", plan.exact_until.is_none()),
         ("majority lost", plan.exact_until.is_some()),
         ("current survivor", plan.exact_until.is_some() && *is_current),
         ("went back", plan.groups.iter().any(|group| group.rolled_back)),
