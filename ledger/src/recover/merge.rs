@@ -205,7 +205,11 @@ impl<'a> Merge<'a> {
     /// whose cursors are only valid below the cut.
     pub fn origin(&self) -> StreamOrigin {
         let mut origin = self.origin.clone();
-        let cut = self.cut.min(self.end().timestamp);
+        // A cursor beyond a healthy group's watermark may have seen rows that its disks lack, if they are old copies.
+        let healthy = self.sources.iter().filter(|source| source.is_healthy && !source.certain().shards.is_empty());
+        let cut = healthy
+            .map(|source| source.watermark.timestamp.max(FIRST_TIMESTAMP))
+            .fold(self.cut.min(self.end().timestamp), Timestamp::min);
         for (_, earlier) in &mut origin.ancestors {
             *earlier = cut.min(*earlier);
         }

@@ -74,6 +74,14 @@ fn copies_that_nothing_contradicts_still_give_a_safe_date() {
 }
 
 #[test]
+fn cursors_end_with_the_oldest_copy() {
+    let (g1, g2) = three_payments();
+    let (salvages, _): (Vec<_>, Vec<_>) = [disks(&g1, 2, (2, 2), None), majority(&g2)].concat().into_iter().unzip();
+    let (_, cut) = Merge::new(&salvages, &[]).unwrap().origin().ancestors[0];
+    assert!(Timestamp::from(Date(10)) < cut && cut <= Timestamp::from(Date(20)), "{cut:?}");
+}
+
+#[test]
 fn an_election_among_old_copies_does_not_make_them_current() {
     let (mut g1, g2) = three_payments();
     for round in [2, 3] {
