@@ -21,7 +21,7 @@
 //! All this counts only if each shard and each account is in exactly one group, and none moves meanwhile. Otherwise the
 //! audit begins again.
 //!
-//! Replicas that have all lost the same writes agree with each other, so the audit also asks for the nodes' problems.
+//! Replicas that have all lost the same writes agree with each other, so the audit also asks whether a group has stopped.
 //! Last, it recomputes the totals that closings keep.
 //!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
@@ -44,7 +44,7 @@ use std::time::Duration;
 use drachma_client::Client;
 use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::MapDone;
-use drachma_protocol::message::operator::Totals;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{Outcome, PostedTransfer, Transfer};
 use drachma_protocol::progress::fraction;
 use tokio::task::JoinSet;
@@ -55,7 +55,6 @@ pub use postings::OpeningBalances;
 pub use report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 
 use crate::Admin;
-use crate::health::ProblemReports;
 use findings::AuditFindings;
 use placement::Placement;
 use postings::{Comparison, PostingMatcher, RecomputedTotals};
@@ -143,26 +142,35 @@ pub async fn audit_with_progress(
 
 /// Reports the groups that their own nodes know to be wrong.
 async fn check_problems(client: &Client, groups: &[GroupView], report: &mut AuditReport) {
-    let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|view| view.responding()).map(|(node, _)| node).collect();
     let admin = Admin::new(client.clone(), SETTLE_TIMEOUT);
-    let problems = ProblemReports::fetch_from(&admin, nodes.into_iter().collect()).await;
     for view in groups.iter().filter(|view| view.reference().is_some()) {
         let group = view.group;
-        let finding = |kind: &str, text: &str| {
-            let exists = problems.all().any(|(_, problem)| problem.kind == kind && problem.concerns(group));
-            exists.then(|| format!("{group}: {text}; follow `{kind}` in docs/operations/runbook.md"))
-        };
-        if let Some(text) = finding("writes_lost", "the group has lost acknowledged writes") {
-            report.violated(text);
+        let targets: Vec<_> = view.responding().map(|(node, _)| (node, group)).collect();
+        let (replica_answers, leader_answers) = tokio::join!(
+            admin.ask_replicas(&targets, OperatorCall::ReplicaStatus(NoArguments {})),
+            admin.ask_replicas(&targets, OperatorCall::LeaderStatus(NoArguments {}))
+        );
+        let mut replicas = Vec::new();
+        let mut leaders = Vec::new();
+        for answer in replica_answers.into_iter().chain(leader_answers).flatten() {
+            match answer {
+                OperatorAnswer::ReplicaStatus(status) => replicas.push(status),
+                OperatorAnswer::LeaderStatus(status) => leaders.push(status),
+                _ => {}
+            }
         }
-        if let Some(text) = finding("writing_stopped", "the group has stopped because its replicas differ") {
-            report.violated(text);
+        let finding = |text: &str| format!("{group}: {text}; follow docs/operations/runbook.md#data-at-risk");
+        if replicas.iter().any(|replica| !replica.claims.stopped_by().is_empty()) {
+            report.violated(finding("the group has lost acknowledged writes"));
+        }
+        if leaders.iter().any(|leader| !leader.differ.is_empty()) {
+            report.violated(finding("the group has stopped because its replicas differ"));
         }
         // A fork alone does not prove that an acknowledged write is lost.
-        if let Some(text) = finding("log_forked", "the replicas' logs contradict each other") {
-            report.incomplete(text);
+        if leaders.iter().any(|leader| !leader.forked.is_empty()) {
+            report.incomplete(finding("the replicas' logs contradict each other"));
         }
-        if !view.responding().any(|(node, _)| problems.0.contains_key(&node)) {
+        if replicas.is_empty() || leaders.is_empty() {
             report.incomplete(format!("{group}: no replica has reported whether the group is stopped"));
         }
     }
