@@ -54,7 +54,7 @@ fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
     // The only spare is in the zone of n1.
     let why = "n3 is dead and is not replaced: with spare n4, a majority of g0 would be in zone a";
     cluster.await_output("cluster placement", |output| output.contains(why));
-    cluster.await_output("cluster health", |output| has_line(output, &["node_dead", why]));
+    cluster.await_output("cluster health", |output| has_line(output, &["node_down", why]));
     cluster.await_output("status", |output| {
         output.contains(why) && output.contains("`drachma group member replace n3 n5`")
     });

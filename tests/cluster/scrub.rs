@@ -170,6 +170,7 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
         flip(&path, 9);
     }
     cluster.start_all();
-    cluster.await_output(HEALTH, |output| has_line(output, &["data_lost", "g1", "no replica has a good copy of rows"]));
+    cluster
+        .await_output(HEALTH, |output| has_line(output, &["data_at_risk", "g1", "no replica has a good copy of rows"]));
     cluster.assert_cli(0, "balance 1", "1000");
 }

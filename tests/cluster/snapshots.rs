@@ -282,7 +282,7 @@ fn damage_to_the_snapshot_the_map_and_the_identity_of_every_replica_is_repaired_
     for node in &nodes {
         cluster.local.start(*node).unwrap();
     }
-    cluster.await_output("cluster health", |output| has_line(output, &["data_lost", "g1", "the snapshot"]));
+    cluster.await_output("cluster health", |output| has_line(output, &["data_at_risk", "g1", "the snapshot"]));
 }
 
 #[test]

@@ -18,7 +18,7 @@ pub struct ProblemsPage {
 /// A condition that needs an operator.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Problem {
-    /// Its name in metrics and in `docs/operations/runbook.md`, such as `disk_stalled`.
+    /// Its name in metrics and in `docs/operations/runbook.md`, such as `disk_full`.
     pub kind: String,
     /// What it takes out of service.
     pub impact: Impact,

@@ -41,10 +41,37 @@ impl Health {
         Health { nodes, groups, placement, reports, refusals }
     }
 
-    /// Everything that needs an operator; nothing if all nodes are up and all voters in sync.
+    /// Everything that needs an operator; nothing if all nodes are up and all voters in sync. A cause hides its
+    /// consequences, so a dead node is one finding, however many groups it has.
     pub fn findings(&self) -> Vec<HealthFinding> {
         let of_data = self.groups.iter().filter_map(|group| redundancy_finding(group, &self.reports));
-        of_data.chain(self.placement_finding()).chain(node_findings(self)).collect()
+        let of_groups = of_data.chain(self.placement_finding()).filter(|finding| {
+            finding.kind != REDUNDANCY_LOST || !self.lacking_only_silent().any(|group| finding.group == Some(group.id))
+        });
+        of_groups.chain(node_findings(self)).collect()
+    }
+
+    /// The groups that serve, and whose voters are all in sync, except for those that do not respond.
+    fn lacking_only_silent(&self) -> impl Iterator<Item = &SurveyedGroup> {
+        self.groups.iter().chain(&self.placement).filter(|group| {
+            let in_sync = self.reports.in_sync_voters(group);
+            // A node that is not in the map has no finding of its own.
+            let is_silent = |node: &NodeId| self.nodes.contains_key(node) && !self.reports.0.contains_key(node);
+            self.outage(group).is_none() && voters(group).all(|node| in_sync.contains(&node) || is_silent(&node))
+        })
+    }
+
+    /// What the groups have lost with a node that does not respond, and why no spare takes its place.
+    fn consequences(&self, silent: NodeId) -> Vec<String> {
+        let mut alike: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+        for group in self.lacking_only_silent().filter(|group| voters(group).any(|voter| voter == silent)) {
+            alike.entry(describe_voters(group, &self.reports.in_sync_voters(group))).or_default().push(group.id);
+        }
+        let of_groups = alike.into_iter().map(|(voters, groups)| format!("{}: {voters}", list(&groups)));
+        let problems = self.reports.0.values().flatten();
+        let of_placer = problems
+            .filter(|problem| problem.kind == NODE_DOWN && problem.peer == Some(silent) && problem.group.is_none());
+        of_groups.chain(of_placer.map(|problem| problem.text.clone())).collect()
     }
 
     /// Why a group does not serve; `None` if it does.
@@ -126,11 +153,7 @@ pub struct ProblemReports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
 
 impl ProblemReports {
     async fn fetch(admin: &Admin) -> ProblemReports {
-        ProblemReports::fetch_from(admin, admin.nodes()).await
-    }
-
-    pub(crate) async fn fetch_from(admin: &Admin, nodes: Vec<NodeId>) -> ProblemReports {
-        let answers = admin.ask_nodes(nodes, OperatorCall::Problems(NoArguments {})).await;
+        let answers = admin.ask_nodes(admin.nodes(), OperatorCall::Problems(NoArguments {})).await;
         let report = |(node, answer)| match answer {
             OperatorAnswer::Problems(page) => Some((node, page.problems)),
             _ => None,
@@ -139,21 +162,26 @@ impl ProblemReports {
     }
 
     /// All problems with their nodes, except those which only repeat that another node or the placement group is down,
-    /// or that a node's certificate is revoked.
+    /// or which follow from another problem.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
         let all = self.0.iter().flat_map(|(node, problems)| problems.iter().map(|problem| (*node, problem)));
         all.filter(|(_, problem)| problem.kind != PLACEMENT_DOWN)
             .filter(|(_, problem)| problem.peer.is_none_or(|peer| self.0.contains_key(&peer)))
-            .filter(|(node, problem)| !self.follows_from_revocation(*node, problem))
+            .filter(|(node, problem)| !self.is_consequence(*node, problem))
     }
 
-    /// Whether a problem is only a symptom of a revoked certificate, so that its advice would mislead.
-    fn follows_from_revocation(&self, node: NodeId, problem: &Problem) -> bool {
-        let is_revoked = |node: NodeId| {
-            self.0.get(&node).is_some_and(|problems| problems.iter().any(|other| other.kind == "certificate_revoked"))
-        };
-        matches!(problem.kind.as_str(), "link_down" | "member_down" | "no_quorum" | "no_leader")
-            && (is_revoked(node) || problem.peer.is_some_and(is_revoked))
+    /// Whether a problem is only a symptom of another one, so that its advice would mislead or repeat.
+    fn is_consequence(&self, node: NodeId, problem: &Problem) -> bool {
+        let own = |node: NodeId| self.0.get(&node).into_iter().flatten().filter(|other| other.peer.is_none());
+        let is_slow = |node: NodeId| own(node).any(|other| other.kind == NODE_SLOW);
+        let is_refused =
+            |node: NodeId| own(node).any(|other| other.kind == "certificate_refused" && other.impact > Impact::Warning);
+        match problem.kind.as_str() {
+            NO_LEADER | LINK_DOWN => is_refused(node) || problem.peer.is_some_and(is_refused),
+            NODE_DOWN => is_refused(node) || problem.peer.is_some_and(|peer| is_refused(peer) || is_slow(peer)),
+            NODE_SLOW => problem.peer.is_some_and(is_slow),
+            _ => false,
+        }
     }
 
     /// The problems of a replica, including those of its node.
@@ -170,7 +198,7 @@ impl ProblemReports {
     fn are_cut_off(&self, one: NodeId, other: NodeId) -> bool {
         let is_between = |from, to| [(one, Some(other)), (other, Some(one))].contains(&(from, to));
         self.all().any(|(node, problem)| {
-            ["link_down", CERTIFICATE_REFUSED].contains(&problem.kind.as_str()) && is_between(node, problem.peer)
+            [LINK_DOWN, CERTIFICATE_REFUSED].contains(&problem.kind.as_str()) && is_between(node, problem.peer)
         })
     }
 
@@ -185,8 +213,7 @@ impl ProblemReports {
             return None;
         }
         // A voter that only lacks a leader is a survivor, and not one of the missing.
-        let is_symptom =
-            |problem: &Problem| problem.impact == Impact::Warning || LEADERLESS.contains(&problem.kind.as_str());
+        let is_symptom = |problem: &Problem| problem.impact == Impact::Warning || problem.kind == NO_LEADER;
         let is_ready = |node: &NodeId| self.0.contains_key(node) && self.of_replica(*node, group.id).all(is_symptom);
         // A replica with an empty log has a new disk, and cannot vote until it is admitted. Without a leader it does
         // not know that, and so reports no such problem.
@@ -273,10 +300,17 @@ impl HealthFinding {
 const UNAVAILABLE: &str = "unavailable";
 /// The kind of the finding for a placement group that does not serve. Nodes report it, too.
 const PLACEMENT_DOWN: &str = "placement_down";
+/// The kind of the finding for a group with a voter that is not in sync.
+const REDUNDANCY_LOST: &str = "redundancy_lost";
+/// The kind of the finding for a node that does not respond. Its leaders and the placer report it, too.
+const NODE_DOWN: &str = "node_down";
+const NODE_SLOW: &str = "node_slow";
+const LINK_DOWN: &str = "link_down";
+/// The problem that a healthy replica has while its group is down.
+const NO_LEADER: &str = "no_leader";
+const BEFORE_STOPPING: &str = "check with `drachma cluster health --may-stop NODE` before you stop another node";
 /// The kind of the finding for a node that does not respond because of a certificate. Its peers report it, too.
 const CERTIFICATE_REFUSED: &str = "certificate_refused";
-/// The problems that a healthy replica has while its group is down.
-const LEADERLESS: [&str; 2] = ["no_quorum", "no_leader"];
 
 /// The finding for a group that does not serve, or has a voter that is not in sync.
 fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option<HealthFinding> {
@@ -285,13 +319,12 @@ fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option
         return Some(HealthFinding::of_group(UNAVAILABLE, group, reason, "`drachma status` shows every replica"));
     }
     let in_sync = reports.in_sync_voters(group);
-    (in_sync.len() < voters(group).count()).then(|| {
-        let advice = "check with `drachma cluster health --may-stop NODE` before you stop another node";
-        HealthFinding::of_group("redundancy_lost", group, describe_voters(group, &in_sync), advice)
-    })
+    (in_sync.len() < voters(group).count())
+        .then(|| HealthFinding::of_group(REDUNDANCY_LOST, group, describe_voters(group, &in_sync), BEFORE_STOPPING))
 }
 
-fn node_findings(Health { nodes, groups, reports, refusals, .. }: &Health) -> Vec<HealthFinding> {
+fn node_findings(health: &Health) -> Vec<HealthFinding> {
+    let Health { nodes, groups, reports, refusals, .. } = health;
     // A group without a majority cannot replace a member.
     let is_needed = |node: NodeId| {
         groups.iter().any(|group| voters(group).any(|voter| voter == node) && reports.outage(group).is_some())
@@ -306,20 +339,36 @@ fn node_findings(Health { nodes, groups, reports, refusals, .. }: &Health) -> Ve
                 ),
             ),
             Absence::Down if is_needed(*node) => (
-                "node_down",
+                NODE_DOWN,
                 format!("start {node}; if a majority of a group's disks is lost, follow docs/operations/recover.md"),
             ),
-            Absence::Down => (
-                "node_down",
-                format!("start {node}; if it is lost for good, replace it, and remove it from the cluster"),
-            ),
+            Absence::Down => {
+                (NODE_DOWN, format!("start {node}; if it is lost for good, replace it, and remove it from the cluster"))
+            }
             state => ("node_unreachable", format!("{node} is {state}, but other nodes hear it: check the network")),
         };
-        let detail = refusals.get(node).cloned().unwrap_or_else(|| format!("no response from {address}"));
+        let mut details = health.consequences(*node);
+        let advice = if details.is_empty() { advice } else { format!("{advice}; {BEFORE_STOPPING}") };
+        details.insert(0, refusals.get(node).cloned().unwrap_or_else(|| format!("no response from {address}")));
+        let detail = details.join("; ");
         HealthFinding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice, is_past: false }
     });
-    let reported = reports.all().map(|(node, problem)| {
-        let Problem { kind, group, text, advice, is_past, .. } = problem.clone();
+    let unavailable: Vec<GroupId> =
+        groups.iter().filter(|group| health.outage(group).is_some()).map(|group| group.id).collect();
+    let is_covered = |node: NodeId, problem: &Problem| match problem.kind.as_str() {
+        NO_LEADER => problem.group.is_some_and(|group| unavailable.contains(&group)),
+        NODE_DOWN => problem.peer.is_some_and(|peer| reports.are_cut_off(node, peer)),
+        _ => false,
+    };
+    let reported = reports.all().filter(|(node, problem)| !is_covered(*node, problem)).map(|(node, problem)| {
+        let Problem { kind, group, peer, text, advice, is_past, .. } = problem.clone();
+        let (kind, advice) = match peer {
+            // The peer has responded to this survey, so it is not down.
+            Some(peer) if kind == NODE_DOWN => {
+                (LINK_DOWN.to_owned(), format!("check the network between {node} and {peer}"))
+            }
+            _ => (kind, advice),
+        };
         HealthFinding { kind, node: Some(node), group, detail: text, advice, is_past }
     });
     silent.chain(reported).collect()
@@ -360,4 +409,96 @@ pub(crate) fn obstacle(group: &SurveyedGroup, reports: &ProblemReports, stopping
         return None;
     }
     needed(format!("{} do not reach each other", list(&left)), "repair the links that `drachma cluster health` names")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::restart::tests::{VOTER, cluster, follower, stop};
+
+    /// A healthy cluster in which g1, g2 and the placement group g0 are on n1, n2 and n3, after a change to all of them.
+    fn after(change: impl FnOnce(&mut Health)) -> Health {
+        let mut health = cluster(&[VOTER; 3]);
+        change(&mut health);
+        let first = health.groups[0].clone();
+        health.groups.push(SurveyedGroup { id: GroupId(2), ..first.clone() });
+        health.placement = Some(SurveyedGroup { id: GroupId(0), is_placement: true, ..first });
+        health
+    }
+
+    fn problem(kind: &str, text: &str) -> Problem {
+        let kind = kind.to_owned();
+        let text = text.to_owned();
+        Problem { kind, impact: Impact::Warning, group: None, peer: None, text, advice: String::new(), is_past: false }
+    }
+
+    fn report(health: &mut Health, node: u16, problem: Problem) {
+        health.reports.0.get_mut(&NodeId(node)).unwrap().push(problem);
+    }
+
+    /// What the leader n1 reports if it does not hear n3.
+    fn n3_is_not_heard() -> Problem {
+        Problem { group: Some(GroupId(1)), peer: Some(NodeId(3)), ..problem(NODE_DOWN, "n3 does not respond") }
+    }
+
+    fn kinds(health: &Health) -> Vec<String> {
+        health.findings().into_iter().map(|finding| finding.kind).collect()
+    }
+
+    #[test]
+    fn a_dead_node_is_one_finding_that_names_its_consequences() {
+        assert_eq!(after(|_| {}).findings(), []);
+        let health = after(|health| {
+            stop(health, 3);
+            report(health, 1, n3_is_not_heard());
+            report(health, 2, Problem { peer: Some(NodeId(3)), ..problem(LINK_DOWN, "cannot reach n3") });
+            report(health, 1, Problem { peer: Some(NodeId(3)), ..problem(NODE_DOWN, "there is no spare") });
+        });
+        let [finding] = &health.findings()[..] else { panic!("{:?}", health.findings()) };
+        assert_eq!((finding.kind.as_str(), finding.node), (NODE_DOWN, Some(NodeId(3))));
+        assert_eq!(
+            finding.detail,
+            "no response from n3:7101; g1, g2, g0: 2 of 3 voters, without n3; there is no spare"
+        );
+    }
+
+    #[test]
+    fn a_dead_node_does_not_hide_another_voter_that_lags() {
+        let health = after(|health| {
+            stop(health, 3);
+            follower(health, 2).lag = MAX_VOTER_LAG + 1;
+        });
+        assert_eq!(kinds(&health), [REDUNDANCY_LOST, REDUNDANCY_LOST, REDUNDANCY_LOST, NODE_DOWN]);
+    }
+
+    #[test]
+    fn an_outage_hides_that_its_survivors_have_no_leader() {
+        let no_leader = Problem { impact: Impact::Replica, group: Some(GroupId(1)), ..problem(NO_LEADER, "no quorum") };
+        let health = after(|health| {
+            stop(health, 2);
+            stop(health, 3);
+            report(health, 1, no_leader.clone());
+        });
+        assert_eq!(kinds(&health), [UNAVAILABLE, UNAVAILABLE, PLACEMENT_DOWN, NODE_DOWN, NODE_DOWN]);
+        assert_eq!(kinds(&after(|health| report(health, 3, no_leader))), [REDUNDANCY_LOST, NO_LEADER]);
+    }
+
+    #[test]
+    fn a_node_that_responds_is_not_called_down() {
+        let with = |cause: Option<Problem>| {
+            let mut kinds = kinds(&after(|health| {
+                report(health, 1, n3_is_not_heard());
+                if let Some(cause) = cause {
+                    report(health, 3, cause);
+                }
+            }));
+            kinds.retain(|kind| kind != REDUNDANCY_LOST);
+            kinds
+        };
+        assert_eq!(with(None), [LINK_DOWN]);
+        assert_eq!(with(Some(Problem { peer: Some(NodeId(1)), ..problem(LINK_DOWN, "") })), [LINK_DOWN]);
+        for kind in [NODE_SLOW, "certificate_refused"] {
+            assert_eq!(with(Some(Problem { impact: Impact::Replica, ..problem(kind, "") })), [kind]);
+        }
+    }
 }

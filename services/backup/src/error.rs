@@ -56,7 +56,7 @@ pub enum Error {
     /// The cluster was set back since it was backed up.
     #[error(
         "the history in {0} differs from the cluster's, as after a return to old disks; keep this backup, and see \
-         `writes_lost` in docs/operations/runbook.md"
+         docs/operations/runbook.md#lost-writes"
     )]
     Diverged(String),
     #[error("the backup ends at {}, before {}; `drachma backup verify` lists the restorable periods", moment(*end), moment(*cut))]

@@ -102,10 +102,10 @@ export function verdicts(report) {
   const having = (kind, items, field) => items.filter(item => report.problems.some(it => it.kind === kind && it[field] === item.id));
   const found = [
     say('bad', out, 'does not serve', 'do not serve'),
-    say('bad', having('data_lost', report.groups, 'group'), 'has lost data', 'have lost data'),
+    say('bad', having('data_at_risk', report.groups, 'group'), 'may have lost data', 'may have lost data'),
     say('bad', having('memory_full', report.nodes, 'node'), 'is out of memory', 'are out of memory'),
     say('bad', having('disk_full', report.nodes, 'node'), 'has a full disk', 'have full disks'),
-    say('bad', having('access_stale', report.nodes, 'node'), 'has a stale access list', 'have stale access lists'),
+    say('bad', having('config_stale', report.nodes, 'node'), 'has a stale configuration', 'have stale configurations'),
     say('warn', having('disk_failing', report.nodes, 'node'), 'has a failing disk', 'have failing disks'),
     waitedFor.length > 0 && ['warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`],
     say('warn', report.nodes.filter(it => it.state === 'down'), 'is down', 'are down'),

@@ -98,7 +98,7 @@ export function list(items) {
   return new Intl.ListFormat('en-GB').format(shown);
 }
 
-/** `no_quorum` becomes `No quorum`. */
+/** `no_leader` becomes `No leader`. */
 export const words = code => code.charAt(0).toUpperCase() + code.slice(1).replace(/[_-]/g, ' ');
 
 export const unique = items => [...new Set(items)];

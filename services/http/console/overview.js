@@ -42,7 +42,7 @@ function warnings({ problems }) {
   const alike = Map.groupBy(problems, it => `${it.kind} ${it.advice}`);
   const line = same => {
     const [{ kind, advice, outage }] = same;
-    const tone = outage || ['data_lost', 'memory_full', 'disk_full', 'access_stale'].includes(kind) ? 'bad' : 'warn';
+    const tone = outage || ['data_at_risk', 'memory_full', 'disk_full', 'config_stale'].includes(kind) ? 'bad' : 'warn';
     const subjects = unique(same.map(it => it.group ?? it.node).filter(Boolean));
     return h('li', { class: tone }, icon(tone),
       h('p', h('strong', words(kind), subjects.length > 0 && `: ${list(subjects)}`), h('span.muted', prose(unique(same.map(it => it.detail)).slice(0, 3).join('; ')))),

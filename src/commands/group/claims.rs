@@ -40,9 +40,7 @@ pub(super) async fn claims(context: &Context, args: &ClaimsArgs) -> Outcome {
     if let Some(reason) = &args.reason {
         if !args.yes {
             let risk = format!("if the claims are true, {} can then spend the same money twice", args.group);
-            return Err(
-                Failure::usage(risk).hint("see `writes_lost` in docs/operations/runbook.md; add --yes to confirm")
-            );
+            return Err(Failure::usage(risk).hint("see docs/operations/runbook.md#lost-writes; add --yes to confirm"));
         }
         group::dismiss(admin, args.group, &args.dismiss, reason, args.during_move).await?;
     }

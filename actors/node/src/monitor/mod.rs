@@ -232,8 +232,9 @@ impl Monitor {
         if self.waiters.scrapes.is_empty() {
             return;
         }
-        let NodeEnvironment { clock, counters, log, registry, .. } = &self.node;
+        let NodeEnvironment { identity, clock, counters, log, registry, .. } = &self.node;
         let snapshot = MetricsSnapshot {
+            node: identity.node,
             uptime: clock.now().0,
             counters: counters.described(),
             log: log.counters().into_iter().collect(),

@@ -5,7 +5,7 @@
 //! runs at once may stop two nodes of a group.
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod view;
 
 use std::time::Duration;

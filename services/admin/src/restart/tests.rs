@@ -16,7 +16,7 @@ use crate::replicas::{SurveyedGroup, SurveyedReplica};
 use crate::{Error, MemberState, Role};
 
 const G1: GroupId = GroupId(1);
-const VOTER: MemberState = MemberState::Member(Role::Voter);
+pub(crate) const VOTER: MemberState = MemberState::Member(Role::Voter);
 const WITNESS: MemberState = MemberState::Member(Role::Witness);
 const READER: MemberState = MemberState::Member(Role::ReadOnly);
 const LEARNER: MemberState = MemberState::Joining(Role::Voter);
@@ -76,7 +76,7 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
 }
 
 /// Five healthy nodes. g1 has these replicas on n1, n2 and so on, and n1 leads it.
-fn cluster(states: &[MemberState]) -> Health {
+pub(crate) fn cluster(states: &[MemberState]) -> Health {
     let placed = || (1..).map(NodeId).zip(states.iter().copied());
     let follower = |(node, state)| FollowerStatus {
         node,
@@ -108,11 +108,11 @@ fn view(states: &[MemberState], change: impl FnOnce(&mut Health)) -> RestartView
     view
 }
 
-fn follower(health: &mut Health, node: usize) -> &mut FollowerStatus {
+pub(crate) fn follower(health: &mut Health, node: usize) -> &mut FollowerStatus {
     &mut health.groups[0].replicas[0].leader.as_mut().unwrap().followers[node - 1]
 }
 
-fn stop(health: &mut Health, node: u16) {
+pub(crate) fn stop(health: &mut Health, node: u16) {
     health.reports.0.remove(&NodeId(node));
     health.groups[0].replicas[usize::from(node) - 1].status = None;
     follower(health, node.into()).is_heard = false;
@@ -176,7 +176,7 @@ fn a_learner_that_is_too_old_for_its_group_is_restarted_first() {
         let mut members = Members::default();
         members.change.add.push(NodeId(4));
         health.groups[0].members = Some(members);
-        let kind = "level_unknown".to_owned();
+        let kind = "not_voting".to_owned();
         let text = String::new();
         let advice = String::new();
         let problem =

@@ -1,12 +1,15 @@
 //! Metrics for the node's problems, disk, links and client outcomes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use drachma_ledger::scrub::PassStatus;
 use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::memory::MemoryStatus;
 
 use super::{Labels, MetricsSnapshot, MetricsWriter, flag, seconds};
+use crate::monitor::group_view::has_leader;
 use crate::monitor::outcomes::OutcomeCount;
 use crate::storage::DiskSpace;
 
@@ -25,10 +28,23 @@ pub(super) fn label(name: &'static str, value: Option<impl ToString>) -> (&'stat
 
 impl MetricsSnapshot {
     pub(super) fn health(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let problems = self.problems.iter().map(|problem| {
-            (vec![label("kind", Some(&problem.kind)), label("group", problem.group), label("peer", problem.peer)], 1.0)
-        });
-        let problems: Vec<Row> = problems.collect();
+        let labels = |problem: &Problem| {
+            let impact = match problem.impact {
+                Impact::Warning => "warning",
+                Impact::Replica => "replica",
+                Impact::Group => "group",
+            };
+            vec![
+                label("kind", Some(&problem.kind)),
+                label("impact", Some(impact)),
+                label("node", Some(self.node)),
+                label("group", problem.group),
+                label("peer", problem.peer),
+            ]
+        };
+        // Several causes of a kind may have the same labels, and Prometheus refuses a series that occurs twice.
+        let problems: BTreeSet<_> = self.problems.iter().map(labels).collect();
+        let problems: Vec<Row> = problems.into_iter().map(|labels| (labels, 1.0)).collect();
         writer.gauges("problem", "1 while the node has a problem of this kind", borrowed(&problems))?;
         let links = self.health.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
         let links: Vec<Row> = links.collect();
@@ -55,6 +71,16 @@ impl MetricsSnapshot {
         writer.gauges("erased_before_seconds", help, erased)?;
         let stalled = [(Labels::new(), seconds(self.health.stalled.0))];
         writer.gauges("disk_stalled_seconds", "How long the disk has not responded", stalled)
+    }
+
+    /// Covers every data group that this node votes in, even if the group's thread does not respond.
+    pub(super) fn known_leaders(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let mut rows: Vec<Row> = Vec::new();
+        for fact in self.map.data_groups().filter(|fact| fact.voters.contains(&self.node)) {
+            let leader = self.groups.get(&fact.group).and_then(|view| view.leader.as_ref());
+            rows.push((vec![label("group", Some(fact.group))], flag(leader.is_some_and(has_leader))));
+        }
+        writer.gauges("has_leader", "1 if this voter of a data group leads it, or follows a leader", borrowed(&rows))
     }
 
     pub(super) fn damage(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {

@@ -15,7 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use drachma_ledger::scrub::ScrubStatus;
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::health::Problem;
 use drachma_protocol::message::operator::{
     ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
@@ -59,6 +59,7 @@ pub(crate) const LATENCY_BOUNDS: [Span; 15] = [
 /// All data for one scrape.
 #[derive(Default)]
 pub(crate) struct MetricsSnapshot {
+    pub(crate) node: NodeId,
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
     pub(crate) counters: Vec<CounterReading>,
@@ -208,6 +209,7 @@ impl Collector for MetricsSnapshot {
         let mut writer = MetricsWriter(encoder);
         self.node(&mut writer)?;
         self.health(&mut writer)?;
+        self.known_leaders(&mut writer)?;
         self.damage(&mut writer)?;
         self.log(&mut writer)?;
         self.snapshots(&mut writer)?;
@@ -227,8 +229,9 @@ impl Collector for MetricsSnapshot {
 
 impl MetricsSnapshot {
     fn node(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
-        let version = vec![("version", env!("CARGO_PKG_VERSION"))];
-        writer.gauges("build_info", "Always 1; the version is a label", [(version, 1.0)])?;
+        let node = self.node.to_string();
+        let labels = vec![("version", env!("CARGO_PKG_VERSION")), ("node", node.as_str())];
+        writer.gauges("build_info", "Always 1; the version and the node's id are labels", [(labels, 1.0)])?;
         writer.gauges("uptime_seconds", "Time since the process started", [(Labels::new(), seconds(self.uptime))])?;
         let resident = memory::resident().map(|bytes| (Labels::new(), bytes.total as f64));
         writer.gauges("resident_memory_bytes", "Resident memory of the process", resident)?;

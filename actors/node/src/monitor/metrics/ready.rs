@@ -75,9 +75,7 @@ pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, peers: &[NodeId], probl
         Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
     };
     let is_unavailable = |fact: &GroupFact| {
-        let lacks_leader = |problem: &Problem| {
-            problem.group == Some(fact.group) && matches!(&*problem.kind, "no_leader" | "no_quorum")
-        };
+        let lacks_leader = |problem: &Problem| problem.group == Some(fact.group) && problem.kind == "no_leader";
         problems.iter().any(lacks_leader) || !has_majority(fact, &|voter| !is_lost(voter))
     };
     let is_alone = !peers.is_empty() && peers.iter().all(|peer| is_lost(*peer));
@@ -250,7 +248,7 @@ mod tests {
         let peers = [1, 2, 3, 4, 5].map(NodeId);
         let cut_off = |map: &ClusterMap, node, problems: &[Problem]| is_cut_off(NodeId(node), map, &peers, problems);
         assert!(!cut_off(&map, 1, &[lost(2), lost(4)]) && cut_off(&map, 1, &[lost(2), lost(3)]));
-        assert!(cut_off(&map, 1, &[problem("no_quorum", Some(GroupId(1)), None)]), "the links may look intact");
+        assert!(cut_off(&map, 1, &[problem("no_leader", Some(GroupId(1)), None)]), "the links may look intact");
         assert!(cut_off(&map, 5, &[lost(2), lost(3)]), "a node without groups, in a minority");
         assert!(is_cut_off(NodeId(5), &map, &peers[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
         map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(4)], ..map.groups[0].clone() });

@@ -1,4 +1,4 @@
-//! Notices elections that keep failing, and leaders that do not last.
+//! Notices leaders that do not last.
 
 use std::collections::VecDeque;
 
@@ -8,8 +8,6 @@ use drachma_protocol::time::Time;
 use super::RECENT;
 use crate::monitor::group_view::has_leader;
 
-/// The number of failed elections in a row that is reported. A failover takes one election, or two after a tie.
-const FAILED_ELECTIONS_THRESHOLD: u64 = 3;
 /// The number of failovers within [`RECENT`] that is reported.
 const FAILOVERS_THRESHOLD: usize = 5;
 
@@ -30,12 +28,7 @@ impl ElectionTracker {
         if has_leader(status) && std::mem::replace(&mut self.before, status.elections) < status.elections {
             self.failovers.push_back(now);
         }
-        // The last one may still succeed.
-        let failed = status.elections.saturating_sub(self.before + 1);
         let failovers = self.failovers.len();
-        if failed >= FAILED_ELECTIONS_THRESHOLD {
-            return Some(format!("{failed} elections in a row have failed"));
-        }
         (failovers >= FAILOVERS_THRESHOLD)
             .then(|| format!("has started an election after losing the leader {failovers} times in two minutes"))
     }

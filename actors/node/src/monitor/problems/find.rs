@@ -9,7 +9,6 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::erasure::ErasureStatus;
-use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::memory::{HoldsStatus, LedgersStatus, MemoryStatus, is_near_limit};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::model::LEDGERS_LIMIT;
@@ -106,7 +105,7 @@ impl Findings {
     }
 }
 
-/// All problems of `node`; at most one for each kind, group and peer.
+/// All problems of `node`; at most one for each cause, group and peer.
 pub(super) fn all(
     node: NodeId,
     map: &ClusterMap,
@@ -129,7 +128,7 @@ pub(super) fn all(
                 found.add(&kinds::NEAR_LIMIT, text);
             }
         }
-        check_placer(view, health, &mut found);
+        check_placer(view, &mut found);
         if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
             check_zones(map, fact, &mut found);
         }
@@ -363,11 +362,13 @@ fn check_memory(memory: &MemoryStatus, found: &mut Findings) {
     }
 }
 
-fn check_placer(view: &GroupView, health: &NodeHealth, found: &mut Findings) {
-    let dead = view.placement.iter().flat_map(|page| &page.status.dead);
-    let dead = dead.filter(|dead| !health.refusals.contains_key(&dead.node)).filter_map(DeadNode::dead_node_message);
-    let dead = dead.collect::<Vec<_>>().join("; ");
-    found.add_if(!dead.is_empty(), &kinds::NODE_DEAD, &dead);
+fn check_placer(view: &GroupView, found: &mut Findings) {
+    for dead in view.placement.iter().flat_map(|page| &page.status.dead) {
+        if let Some(text) = dead.dead_node_message() {
+            // It concerns all groups of that node, and not the placement group.
+            found.all.push(DetectedProblem { kind: &kinds::NODE_DEAD, group: None, peer: Some(dead.node), text });
+        }
+    }
     if let Some(event) = view.events.iter().flat_map(|page| &page.events).find(|event| event.is_stuck()) {
         found.add(&kinds::EVENT_STUCK, format!("event {} ({}) is stuck: {}", event.number, event.kind, event.detail));
     }

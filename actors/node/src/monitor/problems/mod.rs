@@ -3,8 +3,9 @@
 //! Every second, and on request, the node derives its problems from its state. The log says when each begins and ends,
 //! and `status`, `cluster health`, `/ready` and the metric `drachma_problem` all show the same list.
 //!
-//! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in
-//! `deploy/prometheus/alerts.yml` and a section in `docs/operations/runbook.md`.
+//! To add a problem, define it in [`kinds`] and derive it in [`find`]. Give it the name of a kind that needs the same
+//! action. A new name must be added to an alert in `deploy/prometheus/alerts.yml`, and to that alert's section in
+//! `docs/operations/runbook.md`.
 
 mod damage;
 mod elections;
@@ -45,6 +46,7 @@ struct ProblemId {
     group: Option<GroupId>,
     kind: &'static str,
     peer: Option<NodeId>,
+    cause: &'static str,
 }
 
 #[derive(Debug)]
@@ -72,11 +74,8 @@ impl ProblemTracker {
         findings.extend(self.damage.check(now, &health.damage, views));
         for finding in findings {
             let kind = finding.kind;
-            let id = ProblemId { group: finding.group, kind: kind.name, peer: finding.peer };
-            // A problem is logged again when its impact changes.
-            let is_same =
-                |open: &OpenProblem| (open.problem.impact, open.problem.is_past) == (kind.impact, kind.is_past);
-            let before = ended.remove(&id).filter(is_same);
+            let id = ProblemId { group: finding.group, kind: kind.name, peer: finding.peer, cause: kind.cause };
+            let before = ended.remove(&id);
             let (since, mut logged) = before.map_or((now, None), |open| (open.since, open.logged));
             let problem = describe(node, finding);
             if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= LOG_AGAIN_AFTER) {
@@ -86,6 +85,13 @@ impl ProblemTracker {
             self.open.insert(id, OpenProblem { problem, is_routine: kind.is_routine, since, logged });
         }
         for OpenProblem { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
+            // The problem is not resolved while it has another cause.
+            let is_same = |other: &Problem| {
+                other.kind == problem.kind && other.group == problem.group && other.peer == problem.peer
+            };
+            if self.lasting().iter().any(is_same) {
+                continue;
+            }
             let group = problem.group.map(display);
             let seconds = now.since(since).0 / 1_000_000;
             tracing::info!(%node, group, problem = problem.kind, seconds, "resolved: {}", problem.text);

@@ -1,4 +1,6 @@
-//! Tests how problems are derived and reported, and that each has an alert.
+//! Tests how problems are derived and reported, and that each kind has one alert.
+
+use std::collections::BTreeSet;
 
 use drachma_protocol::message::damage::Hole;
 use drachma_protocol::message::erasure::ErasureStatus;
@@ -10,6 +12,7 @@ use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventSta
 use drachma_protocol::time::Date;
 
 use super::*;
+use crate::monitor::metrics::MetricsSnapshot;
 use crate::storage::DiskSpace;
 use crate::testing::{follower, map};
 
@@ -51,25 +54,25 @@ fn each_fault_is_one_problem() {
     let found = |change: fn(&mut NodeHealth, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
     assert_eq!(found(|_, _, _| {}), "");
     assert_eq!(found(|health, _, _| health.stalled = Span(SECOND)), "");
-    assert_eq!(found(|health, _, _| health.stalled = Span(2 * SECOND)), "disk_stalled");
+    assert_eq!(found(|health, _, _| health.stalled = Span(2 * SECOND)), "node_slow");
     const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
     assert_eq!(found(|health, _, _| health.space = Some(LOW)), "disk_low");
     assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
     assert_eq!(found(|health, _, _| health.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
-    assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_expired");
+    assert_eq!(found(|health, _, _| health.certificate_expires = Some(0)), "certificate_refused");
     assert_eq!(found(|health, _, _| health.certificate_due = vec!["it expires".to_owned()]), "certificate_due");
     assert_eq!(found(|health, _, _| health.untrusted_https = Some("CN=Other".to_owned())), "certificate_refused");
-    assert_eq!(found(|health, _, _| health.is_revoked = true), "certificate_revoked");
-    assert_eq!(found(|health, _, _| health.has_lost_lines = true), "log_lines_lost");
+    assert_eq!(found(|health, _, _| health.is_revoked = true), "certificate_refused");
+    assert_eq!(found(|health, _, _| health.has_lost_lines = true), "node_warning");
     assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
-    assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
-    assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
-    assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "log_forked");
+    assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_leader");
+    assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "data_at_risk");
+    assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "data_at_risk");
     assert_eq!(found(|_, _, replica| add_claim(replica, false)), "");
-    assert_eq!(found(|_, _, replica| add_claim(replica, true)), "writes_lost");
-    assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
-    assert_eq!(found(|health, _, _| health.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
-    assert_eq!(found(|health, _, _| health.has_kept_replica = true), "replica_kept");
+    assert_eq!(found(|_, _, replica| add_claim(replica, true)), "data_at_risk");
+    assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "disk_low");
+    assert_eq!(found(|health, _, _| health.unverified = vec![(GroupId(2), NodeId(9))]), "config_stale");
+    assert_eq!(found(|health, _, _| health.has_kept_replica = true), "node_warning");
     assert_eq!(found(|health, _, _| health.erasure = Some(ErasureStatus::default())), "");
     assert_eq!(
         found(|health, _, _| health.erasure = Some(ErasureStatus { is_late: true, ..ErasureStatus::default() })),
@@ -79,9 +82,9 @@ fn each_fault_is_one_problem() {
         found(|_, leader, replica| (leader.leader, replica.quarantined) = (None, Some(replica.applied))),
         "quarantined"
     );
-    assert_eq!(found(|_, leader, replica| (leader.leader, replica.supported_format) = (None, 0)), "level_unknown");
-    assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
-    assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
+    assert_eq!(found(|_, leader, replica| (leader.leader, replica.supported_format) = (None, 0)), "not_voting");
+    assert_eq!(found(|_, _, replica| replica.foreign = true), "not_voting");
+    assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "data_at_risk");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
     assert_eq!(found(|_, _, replica| replica.ledgers.with_accounts = 13_107), "");
     assert_eq!(found(|_, _, replica| replica.ledgers.with_accounts = 13_108), "near_limit");
@@ -175,8 +178,8 @@ fn damage_takes_a_replica_or_its_group_out_of_service_only_if_that_cannot_contin
         "disk_damaged Warning: damaged, being repaired: the snapshot"
     );
     let lost = rows.lost_if(true);
-    assert_eq!(with(&lost, false), "data_lost Warning: no replica has a good copy of rows 64 to 127");
-    assert!(with(&lost, true).starts_with("data_lost Group: "));
+    assert_eq!(with(&lost, false), "data_at_risk Warning: no replica has a good copy of rows 64 to 127");
+    assert!(with(&lost, true).starts_with("data_at_risk Group: "));
     assert!(with(&lost, true).ends_with("; applying waits; the node's log grows until this ends"));
     assert!(found(&|replica| replica.is_restoring = true).starts_with("disk_damaged Replica: no state"));
     assert!(found(&|replica| replica.damage.found = 10).contains("disk_failing Warning"));
@@ -310,9 +313,9 @@ fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
     problems.update(Time(0), NodeId(1), &map, &NodeHealth::default(), &groups);
     assert_eq!(
         problems.lasting().into_iter().map(|problem| problem.text).collect::<Vec<_>>(),
-        ["event 7 (drain) is stuck: no response from n5", "n2 is dead and is not replaced: there is no spare"]
+        ["n2 is dead and is not replaced: there is no spare", "event 7 (drain) is stuck: no response from n5"]
     );
-    let text = crate::monitor::metrics::MetricsSnapshot { groups, ..Default::default() }.into_text();
+    let text = MetricsSnapshot { groups, ..Default::default() }.into_text();
     for sample in [
         "drachma_configuration 43",
         r#"drachma_placement_mode{balance="advise",repair="on"} 1"#,
@@ -333,21 +336,21 @@ fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
     let electing = after(2, |_, leader, _| leader.leader = None);
     assert_eq!((names(electing.current()), names(electing.lasting())), (String::new(), String::new()));
     let mut cut_off = after(2, |_, leader, _| leader.no_quorum = true);
-    assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_quorum".to_owned(), String::new()));
+    assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_leader".to_owned(), String::new()));
     cut_off.update(Time(3 * SECOND), NodeId(1), &ClusterMap::default(), &NodeHealth::default(), &BTreeMap::new());
     assert_eq!(cut_off.current(), []);
 }
 
 #[test]
-fn elections_are_a_problem_if_they_keep_failing_or_keep_being_needed() {
+fn elections_are_a_problem_if_they_keep_being_needed() {
     let mut elections = ElectionTracker::default();
     let mut check = |second: u64, count, has_leader: bool| {
         let (status, _) = follower();
         let status = LeaderStatus { elections: count, leader: status.leader.filter(|_| has_leader), ..status };
         elections.check(Time(second * SECOND), &status).unwrap_or_default()
     };
-    assert_eq!([check(0, 3, false), check(1, 4, false)], ["", "3 elections in a row have failed"]);
-    assert_eq!(check(2, 40, true), "", "the problem ends with the outage");
+    assert_eq!([check(0, 3, false), check(1, 4, false)], ["", ""], "an outage is reported as such");
+    assert_eq!(check(2, 40, true), "");
     // That outage and three more failovers stay below the threshold. A fifth reaches it, until the first is two minutes
     // old.
     assert_eq!([41, 42, 43, 43].map(|count| check(50, count, true)), [""; 4]);
@@ -364,17 +367,79 @@ fn an_event_counts_for_two_minutes() {
 }
 
 #[test]
-fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
-    let alerts = include_str!("../../../../../deploy/prometheus/alerts.yml");
-    let runbook = include_str!("../../../../../docs/operations/runbook.md");
-    for kind in kinds::ALL {
-        let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
-        let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));
-        let link = format!("runbook.md#{}", kind.name);
-        assert!(alert.is_some_and(|alert| alert.contains(&link)), "no alert with `{rule}` and `{link}`");
+fn the_causes_of_a_kind_have_their_own_texts_and_delays_but_one_series() {
+    let both = |seconds| {
+        after(seconds, |_, leader, replica| {
+            leader.forked.push(NodeId(2));
+            replica.maybe_truncated = true;
+        })
+    };
+    let texts = |problems: Vec<Problem>| problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>();
+    assert_eq!(texts(both(0).lasting()), ["the log contradicts that of n2"]);
+    assert_eq!(texts(both(5).lasting()), ["the log contradicts that of n2", "log tail may be lost, not voting"]);
+
+    let problems = after(0, |health, _, _| (health.has_lost_lines, health.has_oversized) = (true, true)).lasting();
+    assert_eq!(names(problems.clone()), "node_warning node_warning");
+    let text = MetricsSnapshot { node: NodeId(1), problems, ..Default::default() }.into_text();
+    let series: Vec<&str> = text.lines().filter(|line| line.starts_with("drachma_problem")).collect();
+    assert_eq!(series, [r#"drachma_problem{kind="node_warning",impact="warning",node="n1"} 1.0"#]);
+}
+
+#[test]
+fn a_voter_says_of_each_data_group_whether_it_has_a_leader() {
+    let series = |change: fn(&mut LeaderStatus)| {
+        let (mut leader, replica) = follower();
+        change(&mut leader);
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+        let groups = [(GroupId(1), view)].into();
+        // The thread of g2 does not respond.
+        let map = map(&[(1, "a:1".to_owned())], &[1, 2]).with_placement_group().into();
+        let text = MetricsSnapshot { node: NodeId(1), map, groups, ..Default::default() }.into_text();
+        text.lines().filter_map(|line| line.strip_prefix("drachma_has_leader")).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(series(|_| {}), r#"{group="g1"} 1.0 {group="g2"} 0.0"#);
+    assert_eq!(series(|leader| leader.leader = None), r#"{group="g1"} 0.0 {group="g2"} 0.0"#);
+}
+
+const RULES: &str = include_str!("../../../../../deploy/prometheus/alerts.yml");
+const RUNBOOK: &str = include_str!("../../../../../docs/operations/runbook.md");
+
+/// An alert of `RULES`.
+struct Alert {
+    name: &'static str,
+    /// The kinds that make it fire. Lines with `unless` name those that hide it.
+    kinds: Vec<&'static str>,
+    /// The anchor of its section in the runbook.
+    anchor: &'static str,
+}
+
+fn alerts() -> Vec<Alert> {
+    let parse = |text: &'static str| {
+        let (rule, link) = text.split_once("runbook.md#").unwrap();
+        let lines = rule.lines().filter(|line| !line.contains("unless"));
+        let selectors = lines.flat_map(|line| line.split("drachma:problem{kind=").skip(1));
+        let kinds = selectors.flat_map(|selector| selector.split('"').nth(1).unwrap().split('|')).collect();
+        Alert { name: rule.lines().next().unwrap(), kinds, anchor: link.lines().next().unwrap() }
+    };
+    RULES.split("- alert: ").skip(1).map(parse).collect()
+}
+
+#[test]
+fn every_kind_reaches_exactly_one_alert_whose_section_of_the_runbook_names_it() {
+    let recorded = RULES.split("labels: { kind: ").skip(1).map(|rest| rest.split_once(' ').unwrap().0);
+    let known: BTreeSet<&str> = kinds::ALL.iter().map(|kind| kind.name).chain(recorded).collect();
+    let alerts = alerts();
+    for kind in &known {
+        let reached: Vec<&str> =
+            alerts.iter().filter(|alert| alert.kinds.contains(kind)).map(|alert| alert.name).collect();
+        assert_eq!(reached.len(), 1, "`{kind}` reaches {reached:?}");
     }
-    for alert in alerts.split("- alert: ").skip(1) {
-        let section = alert.split_once("runbook.md#").and_then(|(_, rest)| rest.split(['"', '\n']).next());
-        assert!(section.is_some_and(|title| runbook.contains(&format!("\n## {title}\n"))), "no section for {alert}");
+    for Alert { name, kinds, anchor } in alerts {
+        let has_anchor = |section: &&str| section.lines().next().unwrap().to_lowercase().replace(' ', "-") == anchor;
+        let section = RUNBOOK.split("\n## ").find(has_anchor).unwrap_or_else(|| panic!("no section for {name}"));
+        for kind in kinds {
+            assert!(known.contains(kind), "{name} waits for `{kind}`, which nothing reports");
+            assert!(section.contains(&format!("`{kind}`")), "the section of {name} does not name `{kind}`");
+        }
     }
 }

@@ -246,7 +246,7 @@ fn is_reported_lost(nodes: &Nodes, destroyed: &DestroyedUnit) -> bool {
 /// Whether a replica reports the destroyed row as a hole, but cannot know that it is lost.
 ///
 /// A row is lost only if every full member has denied having it, because a silent one may have the last copy, and
-/// `data_lost` sends the operator to a backup. A member that the healing has left dead or cut off never responds, so an
+/// Lost data sends the operator to a backup. A member that the healing has left dead or cut off never responds, so an
 /// open hole is the right report. All other checks still apply: the hole must be reported, and the answers until now
 /// and the recovery are checked as in any other run.
 fn is_loss_unconfirmable(cluster: &Cluster, destroyed: &DestroyedUnit) -> bool {

@@ -69,7 +69,7 @@ fn read_unlinked(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Run
     runtime.run_node(ctx, cluster, node);
 }
 
-/// A replica that reports `data_lost` for a unit that has a good copy.
+/// A replica that reports a unit as lost that has a good copy.
 fn false_alarm(cluster: &Cluster, bit_rot: &BitRot) -> Option<String> {
     cluster.nodes.iter().filter(|host| !host.damaged).find_map(|host| {
         host.disk.hosted().keys().filter(|group| is_under_budget(&cluster.memberships, **group)).find_map(|group| {
