@@ -163,7 +163,7 @@ compose rm --stop --force n2 setup
 "$engine" volume rm "${project}_n2" >/dev/null
 pay
 compose up --detach
-eventually "n2 runs without a vote" prints 'not_admitted' drachma cluster health
+eventually "n2 runs without a vote" prints 'not admitted' drachma cluster health
 prints "^$cluster +exists " init
 eventually "n2 is admitted" drachma group member replace-disk n2
 healthy
@@ -212,7 +212,7 @@ if works type -P prometheus curl; then
   compose up --detach prometheus
   eventually "Prometheus scrapes six nodes" prints ',"6"\]' query 'query?query=count(drachma_build_info)'
   compose stop n5
-  eventually "the alert for n5 is pending" prints 'DrachmaNodeDown[^}]*n5:9100' query alerts
+  eventually "the alert for n5 is pending" prints 'DrachmaRedundancyLost[^}]*"node":"n5"' query alerts
   "$engine" start "$(container n5)" >/dev/null
   healthy
   echo "Prometheus scrapes all nodes, and notices a stopped one"

@@ -42,10 +42,10 @@ expect 0 '\bn[456]\b' "$all"
 expect 1 'minAvailable: 5$' "$all"
 expect 2 'zone = "c"' "$all"
 expect 1 'key_change_seconds = 604800$' "$all"
-# Six nodes, the backup and the webhook have an alert each, also while a restore keeps the last two from running.
-pods=8
-expect $(($(grep -c -- '- alert:' ../prometheus/alerts.yml) + pods)) '- alert:' "$all"
-expect $pods 'expr: absent\(up\{namespace="default", instance=~"ledger-(n[123789]-0|backup-\.\*|webhook-shop-0)"' "$restoring"
+expect "$(grep -c -- '- alert:' ../prometheus/alerts.yml)" '- alert:' "$all"
+expect 2 'targetLabel: cluster, replacement: "ledger"' "$all"
+# The nodes, the backup and the webhook are expected, also while a restore keeps the last two from running.
+expect 3 'expr: absent\(up\{namespace="default", instance=~"ledger-(n\[0-9\]\+-0|backup-\.\*|webhook-shop-0)"' "$restoring"
 expect 0 's3://b/new|shop\.example' "$restoring"
 # During a restore, only the Job gets the old id.
 expect 1 0123456789abcdef "$restoring"

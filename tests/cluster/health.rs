@@ -86,21 +86,43 @@ impl MonitoredCluster {
         ask(SocketAddr::from(([127, 0, 0, 1], self.metrics + node.0 - 1)), &format!("GET {path} HTTP/1.1\r\n\r\n"))
     }
 
-    /// Waits until a node exports a problem. Its log must then have warned, and Prometheus must fire `alert`.
+    /// Waits until a node exports a problem. Its log must then have warned.
     #[track_caller]
-    fn assert_reports(&self, node: NodeId, kind: &str, alert: &str) {
+    fn assert_reports(&self, node: NodeId, kind: &str) {
         let wanted = format!("drachma_problem{{kind=\"{kind}\"");
-        let series = until(|| {
+        until(|| {
             let (_, page) = self.page(node, "/metrics");
-            let line = page.lines().find(|line| line.starts_with(&wanted));
-            line.and_then(|line| Some(line.rsplit_once(' ')?.0.to_owned())).ok_or(format!("no {wanted} in\n{page}"))
+            if page.contains(&wanted) { Ok(()) } else { Err(format!("no {wanted} in\n{page}")) }
         });
         until(|| {
             let log = std::fs::read_to_string(self.local.data().join(format!("{node}.log"))).unwrap();
             let warns = |line: &str| line.contains(kind) && (line.contains("WARN") || line.contains("ERROR"));
             if log.lines().any(warns) { Ok(()) } else { Err(format!("no warning about {kind} in\n{log}")) }
         });
-        assert_alert_fires(&self.scratch.0, &series, alert);
+    }
+
+    /// Waits until the metrics of the nodes that are `up` fire exactly these alerts, given as names and kinds.
+    #[track_caller]
+    fn await_alerts(&self, up: &[NodeId], expected: &[(&str, &str)]) {
+        until(|| {
+            let mut samples = Vec::new();
+            for node in [N1, N2, N3] {
+                let target = format!("job=\"drachma\",instance=\"{node}:9100\"");
+                samples.push(format!("up{{{target}}} {}", u8::from(up.contains(&node))));
+                if !up.contains(&node) {
+                    continue;
+                }
+                let (_, page) = self.page(node, "/metrics");
+                // The disk of the machine that runs the tests may be nearly full.
+                for line in page.lines().filter(|line| !line.starts_with('#') && !line.contains("disk_low")) {
+                    samples.push(match line.split_once('{') {
+                        Some((name, rest)) => format!("{name}{{{target},{rest}"),
+                        None => line.replacen(' ', &format!("{{{target}}} "), 1),
+                    });
+                }
+            }
+            check_alerts(&self.scratch.0, &samples, expected)
+        });
     }
 
     fn leader(&mut self) -> NodeId {
@@ -131,27 +153,35 @@ fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     }
 }
 
-/// Asserts that the project's rules fire `alert` if a series stays at 1 for two minutes.
-#[track_caller]
-fn assert_alert_fires(directory: &Path, series: &str, alert: &str) {
+/// Checks that the project's rules fire each `expected` alert once, and no other, if the samples last for ten minutes.
+fn check_alerts(directory: &Path, samples: &[String], expected: &[(&str, &str)]) -> Result<(), String> {
+    let series = samples.iter().map(|sample| {
+        let (series, value) = sample.rsplit_once(' ').unwrap();
+        serde_json::json!({ "series": series, "values": format!("{value}+0x10") })
+    });
+    let alerts = expected.iter().map(
+        |(name, kind)| serde_json::json!({ "labels": format!("{{alertname=\"{name}\",kind=\"{kind}\"}}"), "value": 1 }),
+    );
     let test = serde_json::json!({
         "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus/alerts.yml")],
         "tests": [{
             "interval": "1m",
-            "input_series": [{ "series": series, "values": "1 1 1" }],
+            "input_series": series.collect::<Vec<_>>(),
             "promql_expr_test": [{
-                "expr": "count by (alertname) (ALERTS{alertstate=\"firing\"})",
-                "eval_time": "2m",
-                "exp_samples": [{ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }],
+                "expr": "count by (alertname, kind) (ALERTS{alertstate=\"firing\"})",
+                "eval_time": "10m",
+                "exp_samples": alerts.collect::<Vec<_>>(),
             }],
         }],
     });
     let path = directory.join("alert.yml");
     std::fs::write(&path, test.to_string()).unwrap();
     match Command::new("promtool").args(["test", "rules"]).arg(&path).output() {
-        Ok(output) => assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr)),
-        Err(error) => skip(&format!("cannot run promtool for the alert {alert}: {error}")),
+        Ok(output) if !output.status.success() => return Err(text(&output.stdout) + &text(&output.stderr)),
+        Ok(_) => {}
+        Err(error) => skip(&format!("cannot run promtool: {error}")),
     }
+    Ok(())
 }
 
 /// A file system of 64 MiB on a loop device.
@@ -207,14 +237,16 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     monitored.await_output(0, "cluster health --may-stop n3", "yes");
     monitored.await_output(0, "status", "hint: n3 is down");
     let leader = monitored.leader();
-    monitored.assert_reports(leader, "member_down", "DrachmaMemberDown");
+    monitored.assert_reports(leader, "node_down");
+    monitored.await_alerts(&[N1, N2], &[("DrachmaRedundancyLost", "node_down")]);
 
     // Two nodes are down: the majority is lost.
     monitored.local.kill(N2).unwrap();
     monitored.await_output(3, "status", "g1 does not serve: no quorum");
     monitored.await_output(3, HEALTH, "unavailable");
     monitored.await_output(3, HEALTH, "start n2; if a majority of a group's disks is lost");
-    monitored.assert_reports(N1, "no_quorum", "DrachmaNoQuorum");
+    monitored.assert_reports(N1, "no_leader");
+    monitored.await_alerts(&[N1], &[("DrachmaNotServing", "unavailable")]);
     for line in ["status", "status --actors", HEALTH] {
         monitored.await_output(3, line, "no quorum: 1 of 3 voters, without n2, n3");
     }
@@ -224,8 +256,12 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
     let kept = data::set_aside(monitored.local.data(), N2).unwrap().unwrap();
     data::format(monitored.local.settings(), monitored.local.data(), N2).unwrap();
     monitored.local.start(N2).unwrap();
-    monitored.assert_reports(N1, "repeated_elections", "DrachmaRepeatedElections");
-    monitored.await_output(3, HEALTH, "elections in a row have failed");
+    until(|| {
+        let (_, page) = monitored.page(N1, "/metrics");
+        let is_linked = page.contains("drachma_link_up{peer=\"n2\"} 1");
+        if is_linked { Ok(()) } else { Err("n1 does not reach n2".to_owned()) }
+    });
+    monitored.await_alerts(&[N1, N2], &[("DrachmaNotServing", "unavailable")]);
     monitored.await_output(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
     monitored.local.kill(N2).unwrap();
     data::wipe(monitored.local.data(), N2).unwrap();
@@ -233,13 +269,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 
     monitored.local.start_all().unwrap();
     monitored.await_output(0, HEALTH, "healthy");
-    until(|| {
-        if monitored.page(N1, "/metrics").1.contains("kind=\"no_quorum\"") {
-            Err("it has not ended".to_owned())
-        } else {
-            Ok(())
-        }
-    });
+    monitored.await_alerts(&[N1, N2, N3], &[]);
 }
 
 #[test]
@@ -286,7 +316,7 @@ fn a_link_that_is_broken_one_way_is_reported() {
     // The injected fault drops frames, but does not end a connection as the timeout of TCP would.
     monitored.local.kill(N3).unwrap();
     monitored.local.start(N3).unwrap();
-    monitored.assert_reports(N2, "link_down", "DrachmaLinkDown");
+    monitored.assert_reports(N2, "link_down");
     monitored.await_output(1, HEALTH, "cannot reach n3");
     monitored.await_output(1, "cluster health --may-stop n1", "still_needed");
     assert!(monitored.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
@@ -297,11 +327,12 @@ fn a_link_that_is_broken_one_way_is_reported() {
 #[test]
 fn a_disk_that_is_small_or_hangs_is_reported_although_the_cluster_is_idle() {
     let Some(monitored) = MonitoredCluster::start("health-disk", true) else { return };
-    monitored.assert_reports(N3, "disk_low", "DrachmaDiskLow");
+    monitored.assert_reports(N3, "disk_low");
     monitored.await_output(1, "cluster health", "disk nearly full");
 
     assert!(monitored.disk.as_ref().unwrap().run("fsfreeze", "--freeze"));
-    monitored.assert_reports(N3, "disk_stalled", "DrachmaDiskStalled");
+    monitored.assert_reports(N3, "node_slow");
+    monitored.await_alerts(&[N1, N2, N3], &[("DrachmaRedundancyLost", "node_slow")]);
     monitored.await_output(0, "status", "the disk has not responded");
     monitored.await_output(1, "cluster health --may-stop n1", "without n1, n3");
     assert_eq!(monitored.page(N3, "/ready").0, 503);

@@ -144,7 +144,8 @@ fn a_node_exports_the_documented_metrics_and_updates_them() {
         ("drachma_applied_entries{group=\"g1\"}", before.samples["drachma_applied_entries{group=\"g1\"}"] + 1.0),
         ("drachma_mailbox_handled_total{group=\"g1\",role=\"leader\"}", 2.0),
         ("drachma_resident_memory_bytes", 1e6),
-        (concat!("drachma_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}"), 1.0),
+        (concat!("drachma_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",node=\"n1\"}"), 1.0),
+        ("drachma_has_leader{group=\"g1\"}", 1.0),
     ] {
         assert!(value(name) >= least, "{name} is {}, and should be {least} at least", value(name));
     }
@@ -217,7 +218,7 @@ fn every_metric_of_the_grafana_board_exists() {
             let expression = target["expr"].as_str().unwrap();
             let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             let names: Vec<&str> = words.filter(|word| word.starts_with("drachma_")).collect();
-            assert!(!names.is_empty(), "{expression}");
+            assert!(!names.is_empty() || expression.starts_with("ALERTS{"), "{expression}");
             for name in names {
                 let bare = ["_bucket", "_count", "_sum"].iter().find_map(|end| name.strip_suffix(end));
                 let histogram = bare.is_some_and(|bare| known.get(bare).is_some_and(|kind| kind == "histogram"));

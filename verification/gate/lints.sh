@@ -35,6 +35,7 @@ step_licences() {
 step_alerts() {
   command -v promtool >/dev/null || skip "there is no promtool (Debian: apt-get install prometheus)"
   promtool check rules --lint-fatal deploy/prometheus/alerts.yml
+  promtool test rules deploy/prometheus/alerts.test.yml
 }
 
 step_chart() { deploy/kubernetes/lint.sh; }

@@ -113,7 +113,7 @@ webhooks: {}
 
 # These need the Prometheus Operator.
 prometheus:
-  # Scrapes the release's pods, and alerts if one of them is missing.
+  # Scrapes the release's pods, and tells the alerts which of them should exist.
   monitor: false
   # The alerts cover all clusters that Prometheus scrapes, so enable them in only one release.
   rules: false

@@ -1,17 +1,17 @@
 {{- /*
-The alert for a missing pod. Takes the root context, a pattern for the pod's name after the release's, the alert's name,
-its severity, and its section of the runbook.
+The problem of a missing pod, for the alerts. Takes the root context, a pattern for the pod's name after the release's,
+and the problem's kind.
 */}}
 {{- define "drachma.missingPod" -}}
 {{- $release := (first .).Release }}
 {{- $pod := print $release.Name "-" (index . 1) -}}
-- alert: {{ index . 2 }}
+- record: drachma:problem
   expr: absent(up{namespace="{{ $release.Namespace }}", instance=~"{{ $pod }}"})
-  for: 5m
-  labels: { severity: {{ index . 3 }}, namespace: {{ quote $release.Namespace }}, instance: {{ quote $pod }} }
-  annotations:
-    summary: the pod {{ $pod }} is missing, or cannot start
-    runbook: {{ index . 4 }}
+  labels:
+    kind: {{ index . 2 }}
+    namespace: {{ quote $release.Namespace }}
+    cluster: {{ quote $release.Name }}
+    instance: {{ quote $pod }}
 {{- end }}
 
 {{- $metadata := include "drachma.metadata" (list .) | fromYaml }}
@@ -35,16 +35,19 @@ spec:
         keySecret: { name: {{ $users }}, key: prometheus.pem }
       relabelings:
         - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+        - { action: replace, targetLabel: cluster, replacement: {{ quote .Release.Name }} }
         - { action: replace, targetLabel: job, replacement: drachma }
     - port: tool-metrics
       relabelings:
         - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+        - { action: replace, targetLabel: cluster, replacement: {{ quote .Release.Name }} }
         - action: replace
           targetLabel: job
           sourceLabels: [__meta_kubernetes_pod_container_name]
           replacement: drachma-$1
 ---
-# A pod that cannot start has no address, so Prometheus has no target that it could report as down.
+# A pod that cannot start has no address, so Prometheus has no target that it could report as down. A single
+# node needs no rule, because its peers report it.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata: {{- merge (dict "name" (print .Release.Name "-pods")) $metadata | toYaml | nindent 2 }}
@@ -52,18 +55,12 @@ spec:
   groups:
     - name: drachma-pods
       rules:
-        {{- range include "drachma.nodes" . | fromYamlArray }}
-        {{- $runbook := "docs/operations/runbook.md#node_down" }}
-        {{- include "drachma.missingPod" (list $ (print .id "-0") "DrachmaNodeDown" "critical" $runbook) | nindent 8 }}
-        {{- end }}
+        {{- include "drachma.missingPod" (list $ "n[0-9]+-0" "no_metrics") | nindent 8 }}
         {{- if .Values.backup.url }}
-        {{- $runbook := "docs/operations/runbook.md#backup_behind" }}
-        {{- include "drachma.missingPod" (list $ "backup-.*" "DrachmaBackupBehind" "critical" $runbook) | nindent 8 }}
+        {{- include "drachma.missingPod" (list $ "backup-.*" "backup_down") | nindent 8 }}
         {{- end }}
         {{- range $receiver, $_ := .Values.webhooks }}
-        {{- $pod := print "webhook-" $receiver "-0" }}
-        {{- $runbook := "docs/operations/runbook.md#webhook_behind" }}
-        {{- include "drachma.missingPod" (list $ $pod "DrachmaWebhookBehind" "warning" $runbook) | nindent 8 }}
+        {{- include "drachma.missingPod" (list $ (print "webhook-" $receiver "-0") "webhook_behind") | nindent 8 }}
         {{- end }}
 {{- end }}
 {{- if .Values.prometheus.rules }}
