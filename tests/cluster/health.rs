@@ -290,7 +290,7 @@ fn a_node_on_a_new_disk_is_ready_only_once_it_votes() {
         if page.matches("has not admitted").count() == 3 { Ok(()) } else { Err(page) }
     });
     monitored.await_output(1, "cluster health --may-stop n1", "still_needed");
-    let ignoring = format!("{HEALTH},redundancy_lost,not_admitted");
+    let ignoring = format!("{HEALTH},redundancy_lost,not_voting");
     monitored.await_output(0, &ignoring, "healthy except for the ignored");
     monitored.await_output(0, "group member replace-disk n3", "n3");
     until(|| match monitored.page(N3, "/ready") {

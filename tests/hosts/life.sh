@@ -47,7 +47,7 @@ new_holds 1500
 exits 1 json shell --identity data/tls/payments.pem <holds.txt | check "its share is full" 'any(.code == "holds_limit")'
 # The shop has its own share, so even its new holds continue.
 shop serve 20
-# docs/operations/runbook.md#near_limit
+# docs/operations/runbook.md#space
 ledger=$(json ledger list | jq 'select(.name == "test").number')
 exits 1 json cluster health | check "health names the limit and the ledger" \
   'all(.problem == "near_limit" and (.detail | endswith("[limits] holds (most are in ledger '"$ledger"')")))'
@@ -204,7 +204,7 @@ drachma cluster config export >present.toml && mv present.toml cluster.toml
 json group list | check "g2 has all shards" 'map([.group, .shards]) == [["g2", 64]]'
 json node list | check "only three nodes are left" 'map(select(.state != "removed").node) | sort == ["n5", "n6", "n7"]'
 
-# docs/operations/runbook.md#disk_damaged. All three disks are damaged at once, but nothing is lost on all of them.
+# docs/operations/runbook.md#check-a-node. All three disks are damaged at once, but nothing is lost on all of them.
 phase "Damage the disks" 10
 # Only a long history has files of its own.
 { echo from,to,amount && repeat 600000 1,2,1; } >payments.csv

@@ -58,8 +58,8 @@ kinds! {
     LOG_FORKED: "data_at_risk", Warning, logged_after(0), "delete and replace nothing yet; follow docs/operations/runbook.md#lost-writes";
     NOT_ADMITTED: "not_voting", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
     LOG_TAIL_LOST: "data_at_risk", Replica, logged_after(5), "delete and replace nothing yet; start all nodes of GROUP, so that NODE can catch up; then check its disk";
-    OLD_DISK: "not_admitted", Warning, logged_after(0), "delete nothing yet; if GROUP has a leader, run `drachma group member replace-disk PEER`; otherwise start its nodes on their newest disks, or follow docs/operations/recover.md";
-    OLD_DISKS_RESUMED: "log_forked", Warning, logged_after(0), "stop the clients, and resend every request since the date of the copies; this warning ends after a day, or when NODE restarts";
+    OLD_DISK: "not_voting", Warning, logged_after(0), "delete nothing yet; if GROUP has a leader, run `drachma group member replace-disk PEER`; otherwise start its nodes on their newest disks, or follow docs/operations/recover.md";
+    OLD_DISKS_RESUMED: "data_at_risk", Warning, logged_after(0), "stop the clients, and resend every request since the date of the copies; this warning ends after a day, or when NODE restarts";
     QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/operations/recover.md";
     LEVEL_UNKNOWN: "not_voting", Replica, logged_after(0), "restart NODE with the version of the other nodes; its data is intact";
     GROUP_HANGS: "node_slow", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
