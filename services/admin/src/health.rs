@@ -175,7 +175,7 @@ impl ProblemReports {
         let own = |node: NodeId| self.0.get(&node).into_iter().flatten().filter(|other| other.peer.is_none());
         let is_slow = |node: NodeId| own(node).any(|other| other.kind == NODE_SLOW);
         let is_refused =
-            |node: NodeId| own(node).any(|other| other.kind == "certificate_refused" && other.impact > Impact::Warning);
+            |node: NodeId| own(node).any(|other| other.kind == CERTIFICATE_REFUSED && other.impact > Impact::Warning);
         match problem.kind.as_str() {
             NO_LEADER | LINK_DOWN => is_refused(node) || problem.peer.is_some_and(is_refused),
             NODE_DOWN => is_refused(node) || problem.peer.is_some_and(|peer| is_refused(peer) || is_slow(peer)),
@@ -497,7 +497,7 @@ mod tests {
         };
         assert_eq!(with(None), [LINK_DOWN]);
         assert_eq!(with(Some(Problem { peer: Some(NodeId(1)), ..problem(LINK_DOWN, "") })), [LINK_DOWN]);
-        for kind in [NODE_SLOW, "certificate_refused"] {
+        for kind in [NODE_SLOW, CERTIFICATE_REFUSED] {
             assert_eq!(with(Some(Problem { impact: Impact::Replica, ..problem(kind, "") })), [kind]);
         }
     }
