@@ -144,7 +144,7 @@ fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
     old.commit(2, 1, 2);
     old.commit(3, 1, 1001);
     let url = old.scratch.path("backup");
-    old.run_cli(0, &format!("backup {url}"));
+    old.run_cli(0, &format!("backup {url} --create"));
     let prepared = old.scratch.path("new.toml");
     old.scratch.file("shape.toml", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
     for line in [
@@ -173,6 +173,6 @@ fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
 
     // The first change after this moment is one from the future, and the last payment follows it.
     let later = new.scratch.path("later");
-    new.run_cli(0, &format!("backup {later}"));
+    new.run_cli(0, &format!("backup {later} --create"));
     new.assert_cli(2, &format!("backup restore {later} --at {} --prepare cut.toml", now().0), "would be lost");
 }
