@@ -16,7 +16,7 @@ pub const FORMAT: u8 = 3;
 
 /// The last format version that changed the change stream, and with it the contents of backups. Clients read both, so a
 /// version that changes neither must not lock them out. It may therefore be lower than [`OLDEST`].
-pub const STREAM: u8 = 2;
+pub const STREAM: u8 = 3;
 
 /// A format version for tests. It stands in for that of the next release, so that tests can upgrade from this one. No
 /// released node supports it. It differs in two results:
