@@ -1,13 +1,13 @@
 //! Identifies rows that have erasable values, without storing a hash of those values.
 //!
-//! Names and manifests are permanent, and readers see them. A hash of a date of birth in either would give the date away
-//! after its erasure. A secret salt would prevent that, but a recovery could lose it and keep the rows, which would then
-//! be paid again under other names. So a row's identity depends only on its [permanent](super::content::permanent)
-//! content, and needs nothing that can be lost.
+//! Names and manifests are permanent, and readers see them. A hash of a date of birth in either would give the date
+//! away after its erasure. A secret salt would prevent that, but a recovery could lose it and keep the rows, which
+//! would then be paid again under other names. So a row's identity depends only on its
+//! [permanent](super::content::permanent) content, and needs nothing that can be lost.
 //!
-//! Rows without an id whose permanent content is equal form a *series*, and share the names with the numbers 0, 1, 2 and
-//! so on. The name alone no longer says which row it has paid. Its record does, by the digest of the request, which the
-//! cluster withholds from readers. A run follows two rules:
+//! Rows without an id whose permanent content is equal form a *series*, and share the names with the numbers 0, 1, 2
+//! and so on. The name alone no longer says which row it has paid. Its record does, by the digest of the request, which
+//! the cluster withholds from readers. A run follows two rules:
 //!
 //! 1. Before it sends anything, it reads the records of a series, and gives each name to a row with the same digest. If
 //!    there is no such row, a paid row has changed, and the run is refused.
@@ -15,10 +15,10 @@
 //!    its own. A conflict ends the run.
 //!
 //! **No row is paid twice.** Take the last commit in a series, and the run that sent it. That run has matched every
-//! lower name with another row of its file, by rule 1 or 2. No run can have used a higher name since rule 1 was applied,
-//! because by rule 2 it would have waited for this outcome. So all names belong to different rows of one file. The
-//! argument uses only the rows' own records, and so also holds if runs race, or if a recovery has lost the manifest or
-//! some of the rows.
+//! lower name with another row of its file, by rule 1 or 2. No run can have used a higher name since rule 1 was
+//! applied, because by rule 2 it would have waited for this outcome. So all names belong to different rows of one file.
+//! The argument uses only the rows' own records, and so also holds if runs race, or if a recovery has lost the manifest
+//! or some of the rows.
 //!
 //! Version 0.4.0 hashed the whole row. A row keeps that identity if the manifest lists it, or if that name has an
 //! outcome. No other row can ever get such an identity, so all runs agree on which rows have one.

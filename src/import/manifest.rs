@@ -10,7 +10,8 @@
 //! The pages of the list are the notes of transactions without operations, named `RUN:manifest:1`, `RUN:manifest:2` and
 //! so on. A name gets one record for good, so of two concurrent runs only one writes a page, and the other must check
 //! it before it continues. Unlike keys, records cannot be deleted, and need no right that the payments do not need.
-//! They cannot be erased either, so a page has only line numbers, names, and hashes of content that is permanent anyway.
+//! They cannot be erased either, so a page has only line numbers, names, and hashes of content that is permanent
+//! anyway.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

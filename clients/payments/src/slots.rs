@@ -3,10 +3,10 @@
 //! Each transfer has a numbered sequence of derived ids, its *slots*. A reversal reads the used ones, and posts under
 //! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
 //!
-//! Any writer of the ledger can compute these ids, even before the payment exists, and use them for anything. So a taken
-//! slot proves nothing by itself. It counts only if the engine has marked it as a reversal, which takes the permission
-//! `Refund`, and if its posting has moved money back between the payment's accounts. Every other slot is passed over,
-//! and counts towards no limit. An amount is never assumed.
+//! Any writer of the ledger can compute these ids, even before the payment exists, and use them for anything. So a
+//! taken slot proves nothing by itself. It counts only if the engine has marked it as a reversal, which takes the
+//! permission `Refund`, and if its posting has moved money back between the payment's accounts. Every other slot is
+//! passed over, and counts towards no limit. An amount is never assumed.
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
@@ -19,8 +19,8 @@ use crate::error::Error;
 use crate::note::NoteStep;
 use crate::question::UNKNOWN;
 
-/// Maximum number of partial refunds of one transfer, because each further one reads them all. A chargeback, or a refund
-/// of all that is left, is exempt. Otherwise a payee could prevent both by refunding a cent this many times.
+/// Maximum number of partial refunds of one transfer, because each further one reads them all. A chargeback, or a
+/// refund of all that is left, is exempt. Otherwise a payee could prevent both by refunding a cent this many times.
 pub const REVERSALS_LIMIT: u32 = 1000;
 /// The number of slots of each transfer in the first read.
 const FIRST_READ_SLOTS: u32 = 2;
