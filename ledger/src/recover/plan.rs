@@ -115,12 +115,18 @@ impl<'a> SalvageSource<'a> {
 
     /// The date before which it has every row of its shards, even if all disks of its group are old copies.
     ///
-    /// A later leader may have replaced the tail, so only chosen entries count. Elections after the last of them do not
-    /// count either: old copies that were started before they were collected hold one, which has today's date.
+    /// A later leader may have replaced the tail, so only chosen entries count. Nor does anything count from an
+    /// election after the last row onwards. Old copies that were started before they were collected hold one, which has
+    /// today's date, and any reader of the change stream then advances their watermark.
     fn certain_before(self) -> Date {
-        let SalvagedState { chosen, elections, .. } = self.contents;
+        let SalvagedState { chosen, elections, rows, .. } = self.contents;
         let last_write = chosen.lineage.mark(chosen.applied).map(|mark| chosen.lineage.last_write(mark));
-        let idle = elections.iter().filter(|(slot, _)| last_write.is_some_and(|mark| *slot >= mark.length));
+        let last_row = rows.iter().filter(|block| !block.is_tail).map(|block| block.span.last).max();
+        let idle = elections.iter().filter(|(slot, before)| {
+            // A group's first election has no date before it.
+            let follows_rows = before.date > Date(0) && last_row.is_none_or(|last| last < before.timestamp);
+            follows_rows || last_write.is_some_and(|mark| *slot >= mark.length)
+        });
         idle.map(|(_, before)| before.date).fold(chosen.watermark.date.min(self.watermark.date), Date::min)
     }
 
@@ -130,7 +136,7 @@ impl<'a> SalvageSource<'a> {
 }
 
 /// The date before which the sources have every row, however old their disks are. It only assumes that no group has
-/// written on old copies without leaving a trace of that.
+/// continued on old copies.
 pub(super) fn certain_before(sources: &[SalvageSource<'_>]) -> Option<Date> {
     let backups = sources.iter().filter(|source| source.group.is_none());
     let backed_up = backups.map(|backup| backup.watermark.date).max().unwrap_or_default();

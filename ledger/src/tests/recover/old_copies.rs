@@ -93,6 +93,20 @@ fn an_election_among_old_copies_does_not_make_them_current() {
 }
 
 #[test]
+fn a_reader_of_the_change_stream_does_not_make_old_copies_current() {
+    let (mut g1, g2) = three_payments();
+    g1.time = 60;
+    g1.lead(2);
+    g1.time = 70;
+    g1.run([Command::Advance(Date(70).into())]);
+    assert_eq!(merge([majority(&g1), majority(&g2)]).resend_from, Date(30));
+
+    g1.time = 80;
+    g1.committed(&transaction_of(4, &[pay(1, 2, 1)]));
+    assert_eq!(merge([majority(&g1), majority(&g2)]).resend_from, Date(80), "an ordinary election");
+}
+
+#[test]
 fn a_backup_moves_the_date_of_an_old_copy_only_as_far_as_it_reaches() {
     let (g1, g2) = three_payments();
     let with_backup = |until: u64| {
