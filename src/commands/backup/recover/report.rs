@@ -23,7 +23,7 @@ const EXAMPLES_SHOWN: usize = 3;
 const SHARDS_SHOWN: usize = 8;
 const GROUP_COLUMNS: [&str; 8] = ["group", "state", "collected", "old_copies", "voters", "used", "stopped_at", "mark"];
 /// The one loss that leaves no trace and no bound: the later entries of such a group look like a complete history.
-const ASSUMPTION: &str = "no group has served clients from old copies of its disks without being detected";
+const ASSUMPTION: &str = "no group has ever resumed its work on old copies of its disks";
 
 pub(super) struct RecoveryReport {
     file: BufWriter<File>,
@@ -162,7 +162,7 @@ impl RecoveryReport {
             "Transactions from {resend_from} on may be missing, in any group, and some have left no trace.\n\
              Resend every request since then that was committed or unknown, under its name or id, and in its order.\n\
              The result may differ where the report says `order`, and for conditions, sweeps and holds that expire.\n\
-             That date assumes that {ASSUMPTION}."
+             That date assumes that {ASSUMPTION}. Otherwise use the copies' date."
         ))?;
         if resend.if_current == Some(resend.safe) {
             return Ok(());
@@ -172,7 +172,8 @@ impl RecoveryReport {
             |date| format!("you may begin at {date}"),
         );
         Ok(output::line(format!(
-            "No disk can prove that it is not an old copy. If you know that none of these is one, {needed}."
+            "No disk can prove that it is not an old copy, so that date is near the quietest group's last write.\n\
+             If you have collected each node's latest disk, and no snapshot or earlier salvage file, {needed}."
         ))?)
     }
 }
