@@ -102,6 +102,7 @@ impl StoredClaims {
         let dismissal =
             Dismissal { user: by.user().map(ToString::to_string), date: cx.common.clock(), reason: call.reason };
         let mut next = self.claims.clone();
+        let proved = proved.filter(|mark| !self.is_loss_accepted(*mark, ledger));
         for mark in call.of_backup.filter(|_| is_operator).into_iter().chain(proved) {
             next.add(Claim::new(ClaimSource::BACKUP, mark));
         }
@@ -118,6 +119,20 @@ impl StoredClaims {
             Some(token) => self.waiting.push_back((token, origin)),
             None => confirm(origin, cx.effects),
         }
+    }
+
+    /// Whether a mark belongs to a branch of the log that an operator has given up by a dismissal. Its proofs stay
+    /// genuine for ever, and a backup may have many, so each of them could otherwise stop the group once more.
+    fn is_loss_accepted(&self, mark: LogMark, ledger: &Ledger) -> bool {
+        let mut lost = self.claims.all().iter().filter(|claim| !ledger.lineage().has(ledger.applied(), claim.mark));
+        lost.any(|claim| {
+            let Some(dismissal) = &claim.dismissal else { return false };
+            // A false claim may lie far ahead, and must not excuse what the group loses after its dismissal.
+            let precedes = mark.length <= claim.mark.length
+                && !claim.mark.contradicts(mark)
+                && mark.leadership.date < dismissal.date;
+            precedes || mark.leadership == claim.mark.leadership
+        })
     }
 
     pub(super) fn on_persisted(&mut self, token: PersistToken, effects: &mut Effects) {

@@ -141,7 +141,7 @@ impl Reminders {
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::{Ballot, Origin, ReplicaId, Slot};
-    use drachma_protocol::log::claim::ClaimSource;
+    use drachma_protocol::log::claim::{ClaimSource, Dismissal};
     use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark};
     use drachma_protocol::log::proof::{MarkProof, ProofKey};
     use drachma_protocol::log::record::{RecoveredLog, WalRecord};
@@ -313,6 +313,30 @@ mod tests {
             assert_eq!(claimed(UserRole::Backup, refused), []);
         }
         assert_eq!(claimed(UserRole::Reader, with(genuine)), []);
+    }
+
+    #[test]
+    fn proofs_of_a_loss_that_an_operator_has_accepted_stop_the_group_no_more() {
+        let is_claimed = |proved: LogMark| {
+            let dismissal = Some(Dismissal { user: None, date: Date(50), reason: String::new() });
+            let dismissed = Claim { dismissal, ..Claim::new(ClaimSource::Node(VOTER), mark(3, 20, 30)) };
+            let claims = [dismissed].into_iter().collect();
+            let mut replica = lone_replica(RecoveredLog { claims, ..RecoveredLog::default() });
+            replica.set_proof_key(ProofKey(7));
+            let call = ClaimsCall { proof: Some(ProofKey(7).prove(G1, proved).into()), ..ClaimsCall::default() };
+            let request = Request { group: G1, call: Call::Operator(OperatorCall::Claims(call)) };
+            let by = Grant::new("user".parse().unwrap(), &[UserRole::Backup], None, None).unwrap();
+            step(&mut replica, Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by });
+            replica.status().claims.open().next().is_some()
+        };
+        assert!(!is_claimed(mark(3, 20, 30)), "the same entries, which a node had claimed");
+        assert!(!is_claimed(mark(3, 20, 31)), "further entries of the same leader");
+        assert!(!is_claimed(mark(2, 10, 15)), "earlier entries of the lost branch");
+
+        assert!(is_claimed(mark(2, 10, 25)) && is_claimed(mark(4, 30, 31)), "other losses");
+        let mut later = mark(2, 10, 15);
+        later.leadership.date = Date(60);
+        assert!(is_claimed(later), "a loss after the dismissal");
     }
 
     #[test]
