@@ -173,4 +173,5 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     cluster
         .await_output(HEALTH, |output| has_line(output, &["data_at_risk", "g1", "no replica has a good copy of rows"]));
     cluster.assert_cli(0, "balance 1", "1000");
+    cluster.assert_cli(3, "cluster audit", "no replica has a good copy of rows");
 }

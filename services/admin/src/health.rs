@@ -1,6 +1,6 @@
 //! Finds everything that needs an operator, and checks whether nodes may stop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::health::{Impact, Problem};
@@ -153,7 +153,11 @@ pub struct ProblemReports(pub(crate) BTreeMap<NodeId, Vec<Problem>>);
 
 impl ProblemReports {
     async fn fetch(admin: &Admin) -> ProblemReports {
-        let answers = admin.ask_nodes(admin.nodes(), OperatorCall::Problems(NoArguments {})).await;
+        ProblemReports::fetch_from(admin, admin.nodes()).await
+    }
+
+    pub(crate) async fn fetch_from(admin: &Admin, nodes: Vec<NodeId>) -> ProblemReports {
+        let answers = admin.ask_nodes(nodes, OperatorCall::Problems(NoArguments {})).await;
         let report = |(node, answer)| match answer {
             OperatorAnswer::Problems(page) => Some((node, page.problems)),
             _ => None,
@@ -182,6 +186,14 @@ impl ProblemReports {
             NODE_SLOW => problem.peer.is_some_and(is_slow),
             _ => false,
         }
+    }
+
+    /// What the nodes say of a group's data that may be lost. The lost tail of one log is not among that, because the
+    /// other replicas have it.
+    pub(crate) fn possible_losses(&self, group: GroupId) -> BTreeSet<&str> {
+        let problems = self.0.values().flatten().filter(|problem| problem.concerns(group));
+        let losses = problems.filter(|problem| problem.kind == DATA_AT_RISK && problem.impact != Impact::Replica);
+        losses.map(|problem| problem.text.as_str()).collect()
     }
 
     /// The problems of a replica, including those of its node.
@@ -311,6 +323,8 @@ const NO_LEADER: &str = "no_leader";
 const BEFORE_STOPPING: &str = "check with `drachma cluster health --may-stop NODE` before you stop another node";
 /// The kind of the finding for a node that does not respond because of a certificate. Its peers report it, too.
 const CERTIFICATE_REFUSED: &str = "certificate_refused";
+/// The kind of the problems that say that a group has lost data, or may have.
+const DATA_AT_RISK: &str = "data_at_risk";
 
 /// The finding for a group that does not serve, or has a voter that is not in sync.
 fn redundancy_finding(group: &SurveyedGroup, reports: &ProblemReports) -> Option<HealthFinding> {
@@ -460,6 +474,19 @@ mod tests {
             finding.detail,
             "no response from n3:7101; g1, g2, g0: 2 of 3 voters, without n3; there is no spare"
         );
+    }
+
+    #[test]
+    fn a_possible_loss_counts_once_and_only_for_its_group() {
+        let of_g1 = |text| Problem { group: Some(GroupId(1)), ..problem(DATA_AT_RISK, text) };
+        let health = after(|health| {
+            report(health, 1, of_g1("continued on old copies"));
+            report(health, 2, of_g1("continued on old copies"));
+            report(health, 3, Problem { impact: Impact::Replica, ..of_g1("log tail may be lost") });
+            report(health, 3, problem(NODE_SLOW, "its disk does not respond"));
+        });
+        assert_eq!(health.reports.possible_losses(GroupId(1)), ["continued on old copies"].into());
+        assert!(health.reports.possible_losses(GroupId(2)).is_empty());
     }
 
     #[test]

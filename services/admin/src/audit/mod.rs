@@ -21,8 +21,8 @@
 //! All this counts only if each shard and each account is in exactly one group, and none moves meanwhile. Otherwise the
 //! audit begins again.
 //!
-//! Replicas that have all lost the same writes agree with each other, so the audit also asks whether a group has stopped.
-//! Last, it recomputes the totals that closings keep.
+//! Replicas that have all lost the same writes agree with each other, so the audit also asks whether a group has
+//! stopped, or may have lost data. Last, it recomputes the totals that closings keep.
 //!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
@@ -55,6 +55,7 @@ pub use postings::OpeningBalances;
 pub use report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 
 use crate::Admin;
+use crate::health::ProblemReports;
 use findings::AuditFindings;
 use placement::Placement;
 use postings::{Comparison, PostingMatcher, RecomputedTotals};
@@ -143,6 +144,8 @@ pub async fn audit_with_progress(
 /// Reports the groups that their own nodes know to be wrong.
 async fn check_problems(client: &Client, groups: &[GroupView], report: &mut AuditReport) {
     let admin = Admin::new(client.clone(), SETTLE_TIMEOUT);
+    let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|view| view.responding()).map(|(node, _)| node).collect();
+    let problems = ProblemReports::fetch_from(&admin, nodes.into_iter().collect()).await;
     for view in groups.iter().filter(|view| view.reference().is_some()) {
         let group = view.group;
         let targets: Vec<_> = view.responding().map(|(node, _)| (node, group)).collect();
@@ -162,13 +165,15 @@ async fn check_problems(client: &Client, groups: &[GroupView], report: &mut Audi
         let finding = |text: &str| format!("{group}: {text}; follow docs/operations/runbook.md#data-at-risk");
         if replicas.iter().any(|replica| !replica.claims.stopped_by().is_empty()) {
             report.violated(finding("the group has lost acknowledged writes"));
-        }
-        if leaders.iter().any(|leader| !leader.differ.is_empty()) {
+        } else if leaders.iter().any(|leader| !leader.differ.is_empty()) {
             report.violated(finding("the group has stopped because its replicas differ"));
-        }
-        // A fork alone does not prove that an acknowledged write is lost.
-        if leaders.iter().any(|leader| !leader.forked.is_empty()) {
+        } else if leaders.iter().any(|leader| !leader.forked.is_empty()) {
+            // A fork alone does not prove that an acknowledged write is lost.
             report.incomplete(finding("the replicas' logs contradict each other"));
+        } else {
+            for text in problems.possible_losses(group) {
+                report.incomplete(finding(text));
+            }
         }
         if replicas.is_empty() || leaders.is_empty() {
             report.incomplete(format!("{group}: no replica has reported whether the group is stopped"));
