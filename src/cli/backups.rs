@@ -167,6 +167,7 @@ impl From<Error> for Failure {
             }
             Error::Object { corruption: BackupCorruption::FormatVersion(_), .. } => Failure::usage(error),
             Error::Missing(_)
+            | Error::Replaced(_)
             | Error::Object { .. }
             | Error::Books { .. }
             | Error::NotCovered { .. }

@@ -415,6 +415,29 @@ fn a_cluster_on_older_disks_does_not_continue_its_backup() {
     cluster.assert_cli(1, "backup verify early --covers b", "they first differ in transaction");
 }
 
+#[test]
+fn a_group_that_is_down_does_not_hide_the_loss_of_another() {
+    const N2: NodeId = NodeId(2);
+    let mut cluster = TestCluster::start("backup-half", &configuration(2, &[&[1], &[2]]));
+    let disk = data::directory(cluster.local.data(), N2);
+    let copy = cluster.scratch.0.join("copy");
+    cluster.local.stop_all().unwrap();
+    assert!(Command::new("cp").arg("-a").args([&disk, &copy]).status().unwrap().success());
+    cluster.start_all();
+    cluster.run_cli(0, "transfer 1001 1002 1");
+    cluster.run_cli(0, "backup b --create");
+    cluster.local.stop_all().unwrap();
+    fs::remove_dir_all(&disk).unwrap();
+    fs::rename(&copy, &disk).unwrap();
+
+    // The first read of a backup goes to g1, which stays down.
+    cluster.local.start(N2).unwrap();
+    wait_until("the backup has stopped g2", || {
+        assert!(!cluster.cli(&["backup", "b", "--timeout", "1s"]).status.success());
+        crate::disks::is_stopped(&cluster, N2, GroupId(2))
+    });
+}
+
 /// Starts SeaweedFS on nine ports. The filer has the fifth, S3 the seventh, and S3 with TLS the ninth.
 fn start_seaweedfs(directory: &Path, ports: &[u16]) -> std::io::Result<KillOnDrop> {
     let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \

@@ -35,6 +35,12 @@ pub enum Error {
     /// An object of the chain is not there.
     #[error("{0} is missing; put it back from a copy, or start a new backup in another location")]
     Missing(String),
+    /// The object after which a writer was about to store the next one is no longer the one that it knows.
+    #[error(
+        "{0} was replaced while this command ran, as when the store goes back and another writer continues; run the \
+         command again, and verify the backup"
+    )]
+    Replaced(String),
     #[error("{object} {corruption}; {}", advice(corruption))]
     Object { object: String, corruption: BackupCorruption },
     /// The objects are intact, but their changes break a rule or differ from a check.

@@ -20,7 +20,7 @@ use futures_util::TryStreamExt;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as Name;
 use object_store::prefix::PrefixStore;
-use object_store::{GetResult, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, GetRange, GetResult, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::watch;
 
 use crate::location::Location;
@@ -368,35 +368,43 @@ impl BackupStore {
     /// Writes an object unless it exists, and returns whether it did. After a lost response, the retry finds the object
     /// that this call has written, and returns false.
     pub(crate) async fn create(&self, number: u64, bytes: &Bytes) -> Result<bool, Error> {
-        self.retry(self.object_url(number), || async {
-            // Check that the previous object exists. Otherwise a deleted or unmounted directory would be created again,
-            // with a hole.
-            if let Some(previous) = number.checked_sub(1) {
-                self.objects.head(&object_name(previous)).await?;
-            }
-            if let Some(directory) = &self.directory {
-                let path = directory.join(object_name(number).as_ref());
-                let bytes = bytes.clone();
-                let created = tokio::task::spawn_blocking(move || {
-                    // The first object after the bootstrap object creates the `changes` directory.
-                    if number == 1
-                        && let Some(parent) = path.parent()
-                    {
-                        files::create_directory(parent)?;
-                    }
-                    files::create_file(&path, &bytes)
-                });
-                return created
-                    .await?
-                    .map_err(|error| object_store::Error::Generic { store: "file", source: error.into() });
-            }
-            match self.objects.put_opts(&object_name(number), bytes.clone().into(), PutMode::Create.into()).await {
-                Ok(_) => Ok(true),
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                Err(error) => Err(error),
-            }
-        })
-        .await
+        self.retry(self.object_url(number), || self.put(number, bytes)).await
+    }
+
+    /// Like [`BackupStore::create`], but only after the object with the hash `previous`. Otherwise a deleted or unmounted
+    /// directory would be created again, with a hole. And if the newest objects were lost, and another writer has stored
+    /// others in their place, this one would break the chain for good.
+    pub(crate) async fn create_after(&self, previous: &[u8], number: u64, bytes: &Bytes) -> Result<bool, Error> {
+        let created = self.retry(self.object_url(number), || async {
+            let tail = GetOptions { range: Some(GetRange::Suffix(previous.len() as u64)), ..GetOptions::default() };
+            let found = self.objects.get_opts(&object_name(number - 1), tail).await?.bytes().await?;
+            if found == previous { self.put(number, bytes).await.map(Some) } else { Ok(None) }
+        });
+        created.await?.ok_or_else(|| Error::Replaced(self.object_url(number - 1)))
+    }
+
+    async fn put(&self, number: u64, bytes: &Bytes) -> object_store::Result<bool> {
+        if let Some(directory) = &self.directory {
+            let path = directory.join(object_name(number).as_ref());
+            let bytes = bytes.clone();
+            let created = tokio::task::spawn_blocking(move || {
+                // The first object after the bootstrap object creates the `changes` directory.
+                if number == 1
+                    && let Some(parent) = path.parent()
+                {
+                    files::create_directory(parent)?;
+                }
+                files::create_file(&path, &bytes)
+            });
+            return created
+                .await?
+                .map_err(|error| object_store::Error::Generic { store: "file", source: error.into() });
+        }
+        match self.objects.put_opts(&object_name(number), bytes.clone().into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// The bytes of an object with this content. Encrypted content is followed by its tag and its nonce.

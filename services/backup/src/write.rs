@@ -25,7 +25,7 @@ use crate::log_marks::LogMarks;
 use crate::missing_objects::MissingObjectScan;
 use crate::read::{ChainPosition, StoredLink};
 use crate::store::{BackupStore, IfMissing, RETRY_PAUSE, random};
-use crate::{Backup, Error, KnownUsers};
+use crate::{Backup, BackupAge, Error, KnownUsers};
 
 /// The size of a window's rows in memory, in bytes.
 pub(crate) const WINDOW_BYTES: usize = 16 << 20;
@@ -280,7 +280,7 @@ impl Backup {
             current_at: current_at.or(self.last.current_at),
         };
         let bytes = self.store.seal(&link)?;
-        if !self.store.create(number, &bytes).await? {
+        if !self.store.create_after(&link.previous, number, &bytes).await? {
             return Ok(None);
         }
         self.last = ChainPosition::after(&link, hash_of(&bytes));
@@ -288,16 +288,17 @@ impl Backup {
     }
 
     /// Reports stored changes. The end of an idle cluster's backup does not move, so `current_at` may be later.
-    fn report_progress(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
-        let end = (self.last.number > 0).then(|| Duration::from_nanos(self.end().0));
-        let stored = self.last.current_at.map(|date| Duration::from_micros(date.0));
-        // A date in the future says nothing, and would make a writer that is far behind look current.
-        let times = end.into_iter().chain(stored).map(|since| UNIX_EPOCH + since);
-        let end = times.filter(|time| *time <= SystemTime::now()).max();
+    pub(crate) fn report_progress(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
+        let stored = match self.age() {
+            BackupAge::Known { end, .. } => Some(UNIX_EPOCH + Duration::from_micros(end.0)),
+            BackupAge::Future(_) | BackupAge::Empty => None,
+        };
         self.store.activity.send_modify(|activity| {
             activity.changes += changes;
             activity.bytes += bytes as u64;
-            activity.current_at = activity.current_at.max(end).max(current_at);
+            // A time in the future says nothing, and would make a writer that is far behind look current.
+            let times = [activity.current_at, stored, current_at].into_iter().flatten();
+            activity.current_at = times.filter(|time| *time <= SystemTime::now()).max();
             activity.last = self.last.number;
         });
     }

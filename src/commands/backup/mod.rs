@@ -227,7 +227,8 @@ async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
 
 /// The page for Prometheus. A backup without changes is as old as the command.
 fn metrics(activity: &BackupActivity, has_users: bool, began: SystemTime) -> String {
-    let current_at = activity.current_at.unwrap_or(began);
+    // This machine's clock may have been set back since.
+    let current_at = activity.current_at.filter(|time| time.elapsed().is_ok()).unwrap_or(began);
     let age = activity
         .intact_at
         .map_or(current_at, |intact_at| intact_at.min(current_at))

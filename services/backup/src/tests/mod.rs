@@ -6,6 +6,7 @@ mod rotation;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use drachma_ledger::backup::Verifier;
@@ -220,6 +221,33 @@ async fn the_second_writer_of_an_object_changes_nothing() {
     assert!(append(&mut first, &changes(5, vec![paid(2, 1, 1)])).await);
     assert!(!append(&mut second, &changes(9, vec![paid(2, 1, 1), paid(7, 2, 1)])).await);
     assert_eq!(writer(&directory).await.unwrap().hash(), first.hash());
+}
+
+#[tokio::test]
+async fn a_writer_stops_if_its_last_object_was_lost_and_another_has_taken_its_place() {
+    let (directory, mut first) = write_backup(&three_parts()).await;
+    fs::remove_file(object(&directory, 3)).unwrap();
+    let mut second = writer(&directory).await.unwrap();
+    assert!(append(&mut second, &changes(45, vec![paid(30, 3, 1), paid(40, 4, 1)])).await);
+    let tip = first.last.tip.clone();
+    assert!(matches!(first.append(Vec::new(), &tip).await, Err(Error::Replaced(_))));
+    assert_eq!(writer(&directory).await.unwrap().verify().await.unwrap().transactions, 4);
+}
+
+#[tokio::test]
+async fn no_wrong_clock_makes_a_writer_look_current() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let now = drachma_formats::date::now();
+    let caught_up = UNIX_EPOCH + Duration::from_micros(now) - DAY;
+    // A group's clock was ahead, and the date that it has left in the timestamps has just come, or is yet to come.
+    for end in [Date(now), Date(2 * now)] {
+        let (_directory, mut backup) = write_backup(&[changes(Timestamp::from(end).0, Vec::new())]).await;
+        backup.last.current_at = Some(Date(now - DAY.as_micros() as u64));
+        // The writer's own clock was ahead, too.
+        backup.store.activity.send_modify(|activity| activity.current_at = Some(caught_up + 365 * DAY));
+        backup.report_progress(0, 0, None);
+        assert_eq!(backup.activity().borrow().current_at, Some(caught_up));
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! Reading ahead, finding the end, and continuing a verification.
 
-use std::time::Duration;
-
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 use object_store::path::Path as Name;
