@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use drachma::local::{data, ports};
 use drachma_client::{ChangeCursor, Status, Timestamp};
-use drachma_ledger::backup::chain::{BackupLink, Envelope};
+use drachma_ledger::backup::chain::{BackupLink, BackupPart, BackupTip, Envelope, PART_LIMIT, unpack};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
@@ -353,7 +353,38 @@ fn keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
     let in_gap = ChangeCursor::before(from.cluster, Timestamp(from.timestamp.0 - 1));
     cluster.assert_cli(2, &format!("backup restore b --cursor {in_gap} --prepare gap.toml"), "no valid keys at 20");
     cluster.run_cli(0, &format!("backup restore b --cursor {in_gap} --prepare gap.toml --without-keys"));
+    checks_fail_while_the_end_is_in_a_gap(&cluster);
     a_restore_without_keys_has_the_balances(&cluster);
+}
+
+/// Leaves what a first run has stored if it is killed before its scan of the keys.
+fn end_before_the_scan(backup: &Path) {
+    let objects = backup.join("changes");
+    let first = objects.join("000000000001");
+    let envelope = Envelope::open(&fs::read(&first).unwrap().into()).unwrap();
+    let mut link: BackupLink = from_slice(&envelope.content).unwrap();
+    link.tip = BackupTip::EMPTY;
+    for packed in std::mem::take(&mut link.parts) {
+        let part @ BackupPart::Changes(_) = unpack(&packed, PART_LIMIT).unwrap() else { break };
+        link.tip.advance(&part, 1).unwrap();
+        link.parts.push(packed);
+    }
+    fs::remove_dir_all(&objects).and_then(|()| fs::create_dir(&objects)).unwrap();
+    fs::write(first, Envelope { content: to_vec(&link).into(), ..envelope }.seal()).unwrap();
+}
+
+fn checks_fail_while_the_end_is_in_a_gap(cluster: &TestCluster) {
+    const CHECKS: [&str; 2] = ["backup verify killed", "backup restore killed --into standby --standby"];
+    cluster.run_cli(0, "backup killed --create");
+    end_before_the_scan(&cluster.scratch.0.join("killed"));
+    cluster.assert_cli(2, "backup restore killed --prepare whole.toml", "--without-lost-keys");
+    for check in CHECKS {
+        cluster.assert_cli(1, check, "ends in a gap of the keys");
+    }
+    cluster.run_cli(0, "backup killed");
+    for line in CHECKS.into_iter().chain(["backup restore killed --prepare whole.toml"]) {
+        cluster.run_cli(0, line);
+    }
 }
 
 fn a_restore_without_keys_has_the_balances(old: &TestCluster) {

@@ -320,6 +320,23 @@ fn a_standby_continues_only_its_own_restore_and_reads_only_what_is_new() {
 }
 
 #[test]
+fn a_standby_fails_as_soon_as_its_configuration_could_not_be_finished() {
+    const NEEDED: &str = "needs [limits] key_bytes";
+    let mut sites = Sites::new("standby-limits");
+    let shape = fs::read_to_string(sites.spare.0.join("shape.toml")).unwrap();
+    sites.spare.file("shape.toml", &format!("{shape}[limits]\nkey_bytes = 1000\n"));
+    sites.spare.run_line(0, STANDBY);
+    sites.old.run_cli(0, &format!("kv put large {}", "x".repeat(2000)));
+    sites.pay_and_back_up();
+    sites.spare.assert_line(1, STANDBY, NEEDED);
+    sites.spare.run_line(0, "--config shape.toml backup restore backup --prepare small.toml --into small");
+    sites.spare.assert_line(1, "--config small.toml backup restore backup", NEEDED);
+
+    sites.spare.file("shape.toml", &shape);
+    sites.spare.assert_line(0, STANDBY, "Continuing");
+}
+
+#[test]
 fn damage_to_the_backup_or_the_standby_stops_a_restore() {
     let mut sites = Sites::new("standby-damage");
     sites.pay_and_back_up();

@@ -16,6 +16,7 @@ use drachma_client::books::Amount;
 use drachma_formats::bytes::to_hex;
 use drachma_ledger::backup::chain::FIRST_TIMESTAMP;
 use drachma_node::signals::StopSignals;
+use drachma_protocol::model::LEDGERS_LIMIT;
 use drachma_protocol::time::Timestamp;
 use serde_json::json;
 use tokio::sync::watch;
@@ -137,7 +138,7 @@ async fn verify(backup: &Backup, old: Option<&Backup>, max_age: Option<MaxAge>, 
     let age = backup.age();
     let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify_covering(old)).await?;
     let saved = backup.users().await?;
-    restore::rehearse(backup, &saved)?;
+    restore::warn_if_ahead(backup.end());
     let exit = print(backup, old, age, &verified, &saved, format)?;
     if old.is_some_and(|old| old.cluster() != backup.cluster()) {
         output::remark(
@@ -146,6 +147,7 @@ async fn verify(backup: &Backup, old: Option<&Backup>, max_age: Option<MaxAge>, 
         );
     }
     MaxAge::check(max_age, age)?;
+    restore::rehearse(backup, &saved)?;
     if !verified.are_closings_right() {
         return Err(Failure::failed("the figures of a closed period have changed")
             .hint("the backup can be restored all the same"));
@@ -256,6 +258,14 @@ fn print(
         verified;
     warn_of_late_postings(*late);
     warn_of_wrong_closings(&verified.wrong_closings);
+    if ledgers.len() > LEDGERS_LIMIT {
+        output::remark(format!(
+            "warning: the backup has {} ledgers, and a group can have accounts in {LEDGERS_LIMIT}, so a restore needs at \
+             least {} groups. A standby checks whether a configuration has enough",
+            ledgers.len(),
+            ledgers.len().div_ceil(LEDGERS_LIMIT)
+        ));
+    }
     let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
     let hash = to_hex(backup.hash());
     let end = backup.end();

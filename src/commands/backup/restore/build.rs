@@ -12,7 +12,9 @@ use drachma_actors::bootstrap::{RestoredDisk, restored_groups};
 use drachma_backup::{Backup, Error, KeyChoice, VerifiedReader};
 use drachma_config::{RestoreSource, RestoredKeys, Settings};
 use drachma_ledger::backup::Replay;
-use drachma_ledger::restore::{RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, check_outcomes};
+use drachma_ledger::restore::{
+    GroupBuilder, RestoreManifest, RestoreTarget, RestoredGroup, RowSplitter, check_outcomes,
+};
 use drachma_node::storage::{self, RestoreDirectory};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::command::Capacity;
@@ -76,6 +78,7 @@ impl<'a> Destination<'a> {
         if manifest.slot().is_none() {
             output::remark(format!("{} has no standby yet, so this run reads the whole backup", self.data.display()));
         }
+        let target = manifest.target().clone();
         let mut pass = Pass::begin(&directory, manifest)?;
         let update = async {
             let mut reader = pass.read(backup, self.source.cut).await?;
@@ -86,13 +89,28 @@ impl<'a> Destination<'a> {
             pass.checkpoint(end, saved).await.map(|()| verified)
         };
         let verified = with_progress(backup.activity(), "restored", Box::pin(update)).await?;
+        // The machine may not have memory for the histories and the next step.
+        drop(pass);
         report::warn(&self.source, &verified);
+        self.check_fit(&target, &verified.books)?;
         // A standby is also the daily verification, so it gives the verdict of `backup verify`.
         if !verified.wrong_closings.is_empty() || backup.own_late_postings(&verified.books).is_some() {
             return Err(Failure::failed("the figures of a closed period have changed")
                 .hint("the standby is up to date, and can be used all the same"));
         }
         Ok(RestoreSummary::new(&self.source, &verified))
+    }
+
+    /// Builds each group's tables in memory, as the end of a restore does. A limit that the books have outgrown would
+    /// otherwise show only after a disaster.
+    fn check_fit(&self, target: &RestoreTarget, books: &Replay) -> Result<(), Failure> {
+        for &group in &target.groups {
+            let builder = GroupBuilder::new(target, group, crate::id::random()? as u64);
+            builder.into_ledger(&self.settings.genesis(group), self.capacity(), books).map_err(|fault| {
+                Failure::failed(format!("the standby is up to date, but cannot be finished: {fault}"))
+            })?;
+        }
+        Ok(())
     }
 
     /// Continues the files up to the cut, and moves them into the nodes' directories. Returns `None` if there was

@@ -19,7 +19,7 @@ use drachma_protocol::stream::ChangeCursor;
 
 pub(super) use self::build::Destination;
 use self::cut::CutArgs;
-pub(super) use self::prepare::{configuration, rehearse};
+pub(super) use self::prepare::{configuration, rehearse, warn_if_ahead};
 use super::users;
 use crate::cli::backups::{MaxAge, describe_age, warn_if_stale};
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -163,7 +163,8 @@ async fn update_standby(
     ));
     let exit = summary.print(globals.output)?;
     // The standby is updated even so, because after a disaster it needs all that the backup has.
-    freshness.map(|()| exit)
+    freshness?;
+    rehearse(backup, &backup.users().await?).map(|()| exit)
 }
 
 /// Opens the backup, and returns whether all of it is readable. Any part in a newer format is left out, which allows a

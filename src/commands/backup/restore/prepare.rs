@@ -28,10 +28,17 @@ pub(super) fn date_if_ahead(cut: Timestamp) -> Option<Date> {
     (cut > Timestamp::from(now + CLOCK_TOLERANCE)).then_some(now)
 }
 
-/// Does what `--prepare` does with the backup's content, for a sample cluster, and warns as it would.
+/// Warns as `--prepare` would for this cut.
+pub(in crate::commands::backup) fn warn_if_ahead(cut: Timestamp) {
+    if let Some(today) = date_if_ahead(cut) {
+        report::warn_of_future(cut, today);
+    }
+}
+
+/// Does what `--prepare` does with the backup's content, for a sample cluster.
 ///
 /// # Errors
-/// If no configuration can restore the backup.
+/// If no configuration can restore the backup's end, or only with an option that leaves something out.
 pub(in crate::commands::backup) fn rehearse(backup: &Backup, saved: &KnownUsers) -> Result<(), Failure> {
     let text = configuration(&Settings::sample(), backup, backup.end(), RestoredKeys::All)?;
     let settings = Settings::parse(&text, "the backup's cluster")
@@ -39,8 +46,11 @@ pub(in crate::commands::backup) fn rehearse(backup: &Backup, saved: &KnownUsers)
     users::effective_list(saved, &settings).map_err(|failure| {
         Failure::failed(failure.message).hint("the backup can only be restored with --access FILE")
     })?;
-    if let Some(source) = settings.restore_source() {
-        report::warn_of_future(&source);
+    if !backup.has_keys() {
+        return Err(Failure::failed("the backup ends in a gap of the keys").hint(
+            "let `drachma backup` finish a run. Until then, its end can only be restored with --without-lost-keys or \
+             --without-keys",
+        ));
     }
     Ok(())
 }
@@ -101,8 +111,8 @@ pub(super) async fn prepare(
     let data = args.into.clone().unwrap_or_else(|| template.data_dir().to_owned());
     let template = template.with_data_dir(data).for_file(file);
     let mut text = configuration(&template, backup, cut, args.keys())?;
-    if let Some(source) = Settings::parse(&text, template.origin())?.restore_source() {
-        report::warn_of_future(&source);
+    if let Some(today) = Settings::parse(&text, template.origin())?.restore_source().and_then(|source| source.date) {
+        report::warn_of_future(cut, today);
     }
     if let Some(users) = users::choose(saved, args.access.as_deref(), &template)? {
         if !users.is_override {

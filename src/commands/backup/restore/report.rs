@@ -11,7 +11,7 @@ use drachma_ledger::backup::Replay;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{Key, PendingTransfer, PeriodFence};
 use drachma_protocol::stream::ChangeCursor;
-use drachma_protocol::time::Date;
+use drachma_protocol::time::{Date, Timestamp};
 
 use super::prepare::CLOCK_TOLERANCE;
 use crate::cli::backups::{warn_of_late_postings, warn_of_wrong_closings};
@@ -64,8 +64,8 @@ pub(super) fn next_steps(settings: &Settings, data: &Path, only: Option<NodeId>)
 
 /// Warns of everything in which the new cluster differs from the old one at the cut.
 pub(super) fn warn(source: &RestoreSource, verified: &VerifiedBooks) {
-    warn_of_future(source);
     if let Some(today) = source.date {
+        warn_of_future(source.cut, today);
         warn_of_future_terms(today, &verified.books);
     }
     warn_of_forged_keys(&verified.forged);
@@ -91,17 +91,15 @@ pub(super) fn warn(source: &RestoreSource, verified: &VerifiedBooks) {
     }
 }
 
-/// Warns if the backup reaches into the future.
-pub(super) fn warn_of_future(source: &RestoreSource) {
-    if let Some(today) = source.date {
-        output::remark(format!(
-            "warning: the backup reaches into the future, to {}. Either this machine's clock is behind, or the cluster's \
-             clocks were ahead. A restore keeps those dates, but continues from {}; see \
-             docs/operations/backup.md#dates-in-the-future",
-            moment(source.cut),
-            date::show(today.0)
-        ));
-    }
+/// Warns of a cut in the future.
+pub(super) fn warn_of_future(cut: Timestamp, today: Date) {
+    output::remark(format!(
+        "warning: the backup reaches into the future, to {}. Either this machine's clock is behind, or the cluster's clocks \
+         were ahead. A restore keeps those dates, but continues from {}; see \
+         docs/operations/backup.md#dates-in-the-future",
+        moment(cut),
+        date::show(today.0)
+    ));
 }
 
 /// Warns of the holds and closings that clocks have misdated, and that a restore cannot correct.
