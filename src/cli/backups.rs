@@ -48,8 +48,9 @@ impl MaxAge {
 /// Continues a sentence that begins with the backup.
 pub(crate) fn describe_age(age: BackupAge) -> String {
     match age {
+        // Not "complete": the result of a recovery may lack earlier changes.
         BackupAge::Known { end, age } => {
-            format!("is {} old, and complete up to {}", rough_duration(age), date::show(end.0))
+            format!("is {} old, and dates from {}", rough_duration(age), date::show(end.0))
         }
         BackupAge::Future(end) => {
             format!("has an unknown age, because it ends in the future, at {}", date::show(end.0))

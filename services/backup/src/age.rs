@@ -17,7 +17,8 @@ const CLOCK_TOLERANCE: Span = Span::from_millis(300_000);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BackupAge {
-    /// The backup has everything that was acknowledged before `end`, which was `age` ago.
+    /// The backup has everything that was acknowledged before `end`, which was `age` ago. For the result of a recovery,
+    /// that is only its latest date, and its report says what may be missing.
     Known { end: Date, age: Duration },
     /// Its end is dated in the future, so it may have any age.
     Future(Date),
