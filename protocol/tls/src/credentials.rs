@@ -183,8 +183,9 @@ impl Credentials {
         if old.expires() < now() || (self.trusts(old) && old.trusts(self)) {
             return Ok(());
         }
-        Err("it changes the CA in one step, which would cut this node off from its peers: put the previous file back, \
-             and follow \"Replacing the CA\" in docs/operations/security.md"
+        Err("it changes the CA in one step, which could cut this node off from its peers. If they already use the new \
+             CA, restart this node. Otherwise put the previous file back, and follow \"Replacing the CA\" in \
+             docs/operations/security.md"
             .to_owned())
     }
 

@@ -66,7 +66,8 @@ fn of_alert(alert: AlertDescription) -> String {
 fn of_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "it is not from a CA in the identity file. Is that the file of another cluster?".to_owned()
+            "it is not from a CA in the identity file, so one side has an outdated file or that of another cluster"
+                .to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "it has expired".to_owned(),
         CertificateError::NotValidForName => "it lacks the node's exact name; wildcards do not count".to_owned(),

@@ -132,6 +132,7 @@ fn an_expiring_certificate_or_token_of_a_user_is_reported_until_it_is_replaced()
 fn a_node_with_the_wrong_ca_is_not_called_down() {
     let mut cluster = TestCluster::secure("wrong-ca", &[]);
     let trusted = fs::read_to_string(cluster.identity("ca")).unwrap();
+    let right = fs::read_to_string(cluster.identity("n3")).unwrap();
     let foreign = Authority::generate().unwrap();
     let foreign_node = foreign.node(&Domain::default(), N3, 1).unwrap();
     let restart_with = |cluster: &mut TestCluster, file: &str| {
@@ -159,6 +160,9 @@ fn a_node_with_the_wrong_ca_is_not_called_down() {
     files::write(&cluster.identity("owner"), &(owner + foreign.certificates())).unwrap();
     restart_with(&mut cluster, &foreign_node);
     assert_named(&cluster, "not from a CA that the node trusts");
+
+    files::write(&cluster.identity("n3"), &right).unwrap();
+    wait_until("n3 returns without a restart", || cluster.cli(&["cluster", "health"]).status.success());
 
     cluster.local.kill(N3).unwrap();
     cluster.assert_cli(1, "cluster health", "node_down");

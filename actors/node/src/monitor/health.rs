@@ -39,6 +39,9 @@ impl HealthWatch {
     ) -> NodeHealth {
         let NodeEnvironment { reachability, security, counters, clock, memory, log, .. } = node;
         memory.refresh();
+        if let Some(security) = security {
+            security.set_shut_out(reachability.is_shut_out());
+        }
         let now = clock.now();
         let duplicates = counters.duplicate_nodes_refused.get() + counters.map_conflicts.get();
         let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();

@@ -45,6 +45,8 @@ pub(crate) struct Security {
     callers: Arc<Callers>,
     // Whether a certificate for HTTPS has been from a CA that the node trusts, so that callers may trust only that.
     had_trusted_https: AtomicBool,
+    // Whether a refused certificate has left the node without any peer.
+    is_shut_out: AtomicBool,
     // Whether the node has stopped waiting for the newest access list.
     has_started: AtomicBool,
 }
@@ -140,6 +142,11 @@ impl Security {
     /// Whether the node's own certificate is revoked.
     pub(crate) fn is_revoked(&self) -> bool {
         self.rules().revokes(&self.credentials().certificate().serial)
+    }
+
+    /// Records whether a refused certificate has left the node without any peer. It may then change to any CA.
+    pub(crate) fn set_shut_out(&self, is_shut_out: bool) {
+        self.is_shut_out.store(is_shut_out, Ordering::Relaxed);
     }
 
     /// Records that a connection has this certificate, if it is a user's, until the result is dropped.

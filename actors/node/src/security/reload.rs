@@ -87,6 +87,10 @@ fn check_identity(security: &Security, new: &Credentials) -> Result<(), String> 
     if security.rules().revokes(serial) {
         return Err(format!("certificate {serial} is revoked: get a new one with `drachma access cert renew`"));
     }
+    // A node that has missed a replacement of the CA has no link to lose, and only such a file can bring it back.
+    if security.is_shut_out.load(Ordering::Relaxed) {
+        return Ok(());
+    }
     new.check_replaces(&security.credentials())
 }
 
@@ -124,6 +128,7 @@ impl TlsReloader {
             unusable_files: 0.into(),
             callers: Arc::default(),
             had_trusted_https: false.into(),
+            is_shut_out: false.into(),
             has_started: false.into(),
         });
         Ok(TlsReloader { security, identity, https, access })

@@ -159,6 +159,11 @@ impl Reachability {
         let states = locked(&self.0);
         states.iter().filter_map(Weak::upgrade).filter_map(|state| Some((state.peer, state.refusal.clone()?))).collect()
     }
+
+    /// Whether no peer is reachable, and at least one of them because of a certificate.
+    pub(crate) fn is_shut_out(&self) -> bool {
+        !self.refusals().is_empty() && self.peers().iter().all(|(_, is_up)| !is_up)
+    }
 }
 
 impl Links {
@@ -806,6 +811,17 @@ mod tests {
 
         let _opened = reachability.publish(NodeId(4), true, None);
         assert_eq!(reachability.0.lock().unwrap().len(), 2, "closed links take no memory");
+    }
+
+    #[test]
+    fn a_node_is_only_shut_out_if_a_certificate_is_refused_and_no_peer_is_left() {
+        let reachability = Reachability::default();
+        let _dead = reachability.publish(NodeId(2), false, None);
+        assert!(!reachability.is_shut_out());
+        let _refused = reachability.publish(NodeId(3), false, Some("another CA".to_owned()));
+        assert!(reachability.is_shut_out());
+        let _intact = reachability.publish(NodeId(4), true, None);
+        assert!(!reachability.is_shut_out());
     }
 
     #[test]
