@@ -84,6 +84,25 @@ tests:
           - { labels: '{alertname="DrachmaRedundancyLost", kind="node_down", severity="critical", node="n2:9100"}', value: 1 }
           - { labels: '{alertname="DrachmaRedundancyLost", kind="node_down", severity="critical", node="n3:9100"}', value: 1 }
 
+  - name: a node that its peers hear is not called down until it is
+    interval: 1m
+    input_series:
+      - *n1
+      - *n2
+      - { series: 'drachma_build_info{instance="n3:9100", node="n3"}', values: 1 stale }
+      - { series: 'up{job="drachma", instance="n3:9100"}', values: 1 0x29 }
+      - { series: 'drachma_link_up{instance="n1:9100", peer="n3"}', values: 1x9 0x20 }
+      - { series: 'drachma_problem{kind="link_down", impact="warning", node="n1", peer="n3"}', values: _x10 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="DrachmaRedundancyLost", kind="node_unreachable", severity="critical", node="n3"}', value: 1 }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="DrachmaRedundancyLost", kind="node_down", severity="critical", node="n3"}', value: 1 }
+
   - name: a target that responds without metrics
     interval: 1m
     input_series:

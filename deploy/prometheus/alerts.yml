@@ -57,8 +57,18 @@ groups:
             max by (namespace, cluster, peer) (drachma_problem{kind=~"node_down|link_down|certificate_refused", peer!=""}),
             "node", "$1", "peer", "(.+)"
           ) unless on (namespace, cluster, node) drachma_build_info
+      # Nor is a node down if only Prometheus misses it, as when one of them has missed a replacement of the CA.
+      - record: drachma:problem
+        labels: { kind: node_unreachable }
+        expr: |
+          last_over_time(drachma_build_info[1d])
+            and on (namespace, instance) up{job="drachma"}
+            and on (namespace, cluster, node) label_replace(drachma_link_up == 1, "node", "$1", "peer", "(.+)")
+            unless on (namespace, cluster, node) (drachma_build_info or drachma:silent_node)
       - record: drachma:silent_target
-        expr: up{job="drachma"} unless on (namespace, instance) drachma_build_info
+        expr: |
+          up{job="drachma"}
+            unless on (namespace, instance) (drachma_build_info or drachma:problem{kind="node_unreachable"})
       - record: drachma:problem
         labels: { kind: node_down }
         expr: |
@@ -158,7 +168,7 @@ groups:
         expr: |
           (
             max by (namespace, cluster, kind, node) (
-              drachma:problem{kind=~"node_down|link_down|quarantined|disk_failing|node_restarts"}
+              drachma:problem{kind=~"node_down|node_unreachable|link_down|quarantined|disk_failing|node_restarts"}
               or label_replace(drachma:problem{kind=~"node_slow|not_voting"}, "node", "$1", "peer", "(.+)")
               or drachma:problem{kind="no_leader"}
                 unless on (namespace, cluster, node) drachma_problem{kind=~"node_slow|certificate_refused"}
