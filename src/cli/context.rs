@@ -220,8 +220,8 @@ pub(crate) fn refuse_former_places(settings: &Settings, globals: &Globals) -> Re
     let key = key.name();
     let origin = settings.origin();
     Err(Failure::usage(format!(
-        "{key} in {origin} means {}, which lacks the files in {former}. A relative path now begins at the \
-         configuration's directory; Drachma 0.4.0 began it at the working directory",
+        "{key} in {origin} means {}, which lacks the files in {former}. Paths are now relative to the \
+         configuration's directory; Drachma 0.4.0 used the working directory",
         present.display()
     ))
     .hint(format!(

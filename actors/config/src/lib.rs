@@ -175,7 +175,7 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the configuration: `config`, else the file named by `DRACHMA_CONFIG`, else `./cluster.toml`, else the
-    /// built-in sample. Its relative paths begin at its [directory](base_directory).
+    /// built-in sample. Its paths are relative to its [directory](base_directory).
     ///
     /// # Errors
     /// If the file cannot be read or is invalid.

@@ -1,12 +1,12 @@
-//! The paths in a configuration. A relative one begins at the directory of the configuration file, so that the file
+//! The paths in a configuration. Relative ones are resolved against the file's directory, so that the file
 //! means the same cluster in every working directory.
 
 use std::path::{Path, PathBuf};
 
 use super::Settings;
 
-/// A relative path of a configuration that is not in the working directory. Drachma 0.4.0 began such a path at the
-/// working directory, so its files may still be there.
+/// A relative path of a configuration that is not in the working directory. Drachma 0.4.0 resolved it against
+/// the working directory, so its files may still be there.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MovedPath {
     pub key: PathKey,
@@ -33,7 +33,7 @@ impl PathKey {
     }
 }
 
-/// The directory at which the relative paths in a configuration `file` begin. Links are followed, so that all names of
+/// The directory to which the paths in a configuration `file` are relative. Links are followed, so that all names of
 /// the file agree. The result is empty for the working directory, which keeps paths short in messages, and for a pipe,
 /// which is in no directory.
 pub fn base_directory(file: &Path) -> PathBuf {
@@ -68,7 +68,7 @@ impl Settings {
         Settings { moved, ..self }
     }
 
-    /// The paths that Drachma 0.4.0 would have taken for other places.
+    /// The paths that Drachma 0.4.0 would have resolved differently.
     pub fn moved_paths(&self) -> &[MovedPath] {
         &self.moved
     }

@@ -177,7 +177,7 @@ impl PeriodMachine for ClosingRequester {
             }
             PeriodAnswer::Transacted(Status::Rejected(Reason::AccountsLimit)) => {
                 let limit = format!("at most {LEDGERS_LIMIT} ledgers can have closed periods");
-                refused(Code::Invalid, format!("{limit}; for the last eighth, use a user with a list of `ledgers`"))
+                refused(Code::Invalid, format!("{limit}; the last eighth is for users with a list of `ledgers`"))
             }
             PeriodAnswer::Transacted(status) => Break(Err(status.into())),
             PeriodAnswer::Scanned(_) | PeriodAnswer::Sums(_) => Break(Err(UNKNOWN)),

@@ -5,7 +5,7 @@ use drachma_protocol::model::{AccountSelector, CHART_LIMIT};
 /// A set of lines, with one bit for each.
 type Lines = [u64; CHART_LIMIT.div_ceil(64)];
 
-/// Texts in their order, each with the lines whose text it begins with.
+/// Sorted texts, each with the lines whose text is a prefix of it.
 struct Beginnings(Vec<(Vec<u8>, Lines)>);
 
 impl Beginnings {
@@ -22,9 +22,9 @@ impl Beginnings {
         all
     }
 
-    /// The lines whose text this one begins with.
+    /// The lines whose text is a prefix of this one.
     fn of(&self, mut text: &[u8]) -> Lines {
-        // Every beginning of the text is also one of its nearest predecessor.
+        // Every stored prefix of the text is also a prefix of its nearest predecessor.
         while let Some((nearest, lines)) = self.0[..self.0.partition_point(|(other, _)| &other[..] <= text)].last() {
             let common = nearest.iter().zip(text).take_while(|(one, other)| one == other).count();
             if common == nearest.len() {
@@ -36,7 +36,7 @@ impl Beginnings {
     }
 }
 
-/// The lines of a chart, by the beginnings and the ends of their patterns.
+/// The lines of a chart, by the prefixes and suffixes of their patterns.
 pub(super) struct ChartIndex {
     selectors: Vec<AccountSelector>,
     prefixes: Beginnings,

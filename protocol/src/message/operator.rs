@@ -342,7 +342,7 @@ pub struct ClocksStatus {
 }
 
 impl LeaderStatus {
-    /// Says for people that the group refuses writes, and why, if it has never had an agreed date.
+    /// A message that says why the group refuses writes, if it has never had an agreed date.
     pub fn lack_of_date(&self) -> Option<String> {
         let status = self.clocks.as_ref().filter(|status| self.phase == LeaderPhase::Serving && status.date.0 == 0)?;
         let clocks = match &status.clocks[..] {

@@ -41,7 +41,7 @@ enum CertCommand {
         /// Nodes and users, such as `n1 n10 payments`
         #[arg(required = true)]
         names: Vec<UserName>,
-        /// Validity of the certificates [default: as before; without a file here, 3653 for nodes and 365 for users]
+        /// Validity in days [default: that of the previous file, or else 3653 for nodes and 365 for users]
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_DAYS)))]
         days: Option<u16>,
     },
@@ -76,7 +76,7 @@ struct UserArgs {
     name: UserName,
     #[command(flatten)]
     rights: RightsArgs,
-    /// Validity of the certificate [default: 365; for a renewal, as before]
+    /// Validity in days [default: 365, or that of the previous file for a renewal]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_DAYS)))]
     days: Option<u16>,
 }

@@ -22,7 +22,7 @@ pub(crate) use audit::AuditLog;
 pub(crate) use callers::OpenUse;
 use callers::{Callers, SeenCertificate};
 
-/// A certificate or token counts as in use for this many seconds, so that one of a daily job always does.
+/// A certificate or token counts as in use for this many seconds, which is enough to cover a daily job.
 const IN_USE_SECS: i64 = DAY + 3_600;
 /// Maximum number of users' certificates in a report. They fit in the bytes that are reserved for an access list.
 const REPORTED_USES: usize = 2_000;

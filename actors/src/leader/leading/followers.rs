@@ -217,7 +217,7 @@ impl Followers {
         self.member(member).map_or(Slot(0), |follower| follower.accepted)
     }
 
-    /// What the replica on a node is told about its vote. A tool may destroy another disk as soon as it reports a vote,
+    /// The standing that heartbeats report to a node. A tool may destroy another disk as soon as this one is ready,
     /// so a new voter waits until its admission [is established](is_established) among the voters that respond.
     pub(super) fn standing(&self, node: NodeId, common: &Common) -> Standing {
         let Some(follower) = self.get(node).filter(|follower| follower.promised.is_some()) else {
@@ -274,8 +274,8 @@ impl Followers {
         Some(sizes.fold(own, u64::min))
     }
 
-    /// The group's pressure, and the smallest share among the nodes that have it. The group does without those that
-    /// have more.
+    /// The group's pressure, and the smallest share among the nodes under that pressure. The group does not need
+    /// the nodes under more.
     pub(super) fn shortage(&self, is_memory_low: bool, common: &Common) -> Shortage {
         let pressure = self.pressure(is_memory_low, common);
         if !pressure.is_full() {

@@ -243,7 +243,9 @@ impl Replacement {
         let mut found = Vec::new();
         for (node, report) in reports.iter().filter(|_| step > Step::Trust) {
             let Some(report) = report else {
-                found.push(format!("{node} does not respond: see `drachma cluster health`"));
+                found.push(format!(
+                    "{node} does not respond, or a certificate is refused: see `drachma cluster health`"
+                ));
                 continue;
             };
             let advice =
@@ -304,7 +306,9 @@ impl Replacement {
             let names: Vec<_> = unused.iter().filter_map(|file| file.path.file_name()?.to_str()).collect();
             if !names.is_empty() {
                 let names = names.join(", ");
-                found.push(format!("no node has seen the new {names}, and a client with an old copy is locked out"));
+                found.push(format!(
+                    "no node has seen the new {names}, and a client with an old copy would be locked out"
+                ));
             }
         }
         Ok(found)

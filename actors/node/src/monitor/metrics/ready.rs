@@ -122,7 +122,7 @@ fn placement_reason(fact: &GroupFact, view: &GroupView) -> Option<&'static str> 
     }
 }
 
-/// What a replica itself knows against its data directory.
+/// The reason why a replica distrusts its own data directory, if any.
 fn disk_reason(replica: &ReplicaStatus) -> Option<&'static str> {
     if replica.foreign && !replica.read_only {
         return Some("has not admitted this data directory; see `drachma group member replace-disk`");

@@ -59,7 +59,7 @@ kinds! {
     NOT_ADMITTED: "not_voting", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma group member replace-disk NODE`";
     LOG_TAIL_LOST: "data_at_risk", Replica, logged_after(5), "delete and replace nothing yet; start all nodes of GROUP, so that NODE can catch up; then check its disk";
     OLD_DISK: "not_voting", Warning, logged_after(0), "delete nothing yet; if GROUP has a leader, run `drachma group member replace-disk PEER`; otherwise start its nodes on their newest disks, or follow docs/operations/recover.md";
-    OLD_DISKS_RESUMED: "data_at_risk", Warning, logged_after(0), "stop the clients, and resend every request since the date of the copies; this warning ends after a day, or when NODE restarts";
+    OLD_DISKS_RESUMED: "data_at_risk", Warning, logged_after(0), "pause new requests, and resend every request since the date of the copies; this warning ends after a day, or when NODE restarts";
     QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry; without such a build, follow docs/operations/recover.md";
     LEVEL_UNKNOWN: "not_voting", Replica, logged_after(0), "restart NODE with the version of the other nodes; its data is intact";
     GROUP_HANGS: "node_slow", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
@@ -92,7 +92,7 @@ kinds! {
         "replace the expired file of NODE; it needs no restart";
     CERTIFICATE_REVOKED: "certificate_refused", Replica, logged_after(0), "if you still trust NODE, replace its identity file, from `drachma access cert renew NODE` or your CA; otherwise run `drachma group member replace NODE NEW`";
     CERTIFICATE_REFUSED: "certificate_refused", Warning, shown_after(3), "run `drachma access cert show FILE` on the identity files of NODE and PEER, and replace the wrong one";
-    HTTPS_UNTRUSTED: "certificate_refused", Warning, logged_after(0), "give NODE an HTTPS certificate from the cluster's present CA; if you have moved HTTPS to an outside CA on purpose, restart NODE";
+    HTTPS_UNTRUSTED: "certificate_refused", Warning, logged_after(0), "give NODE an HTTPS certificate from the cluster's current CA; if you have moved HTTPS to an outside CA on purpose, restart NODE";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names, before you restart NODE";
     ACCESS_STALE: "config_stale", Warning, shown_after(2), "let NODE reach the placement group; if that is lost, run `drachma cluster placement reset`; if it has no list, run `drachma access apply`";
     ACCESS_RESCUE: "access_rescue", Warning, logged_after(0), "once an admin of the access list can connect, remove `rescue = true` from the access.toml of NODE";
