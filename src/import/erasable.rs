@@ -18,7 +18,8 @@
 //! lower name with another row of its file, by rule 1 or 2. No run can have used a higher name since rule 1 was
 //! applied, because by rule 2 it would have waited for this outcome. So all names belong to different rows of one file.
 //! The argument uses only the rows' own records, and so also holds if runs race, or if a recovery has lost the manifest
-//! or some of the rows.
+//! or some of the rows. Only after such a loss can a file that is too short miss a name, so the manifest then refuses
+//! to continue a series.
 //!
 //! Version 0.4.0 hashed the whole row. A row keeps that identity if the manifest lists it, or if that name has an
 //! outcome. No other row can ever get such an identity, so all runs agree on which rows have one.
@@ -63,6 +64,8 @@ pub(crate) struct Identities {
     pub(crate) fingerprints: HashMap<usize, u128>,
     /// For a row of a series: the row that must have its own outcome before this one is sent.
     pub(crate) predecessors: HashMap<usize, usize>,
+    /// Whether a row of a series has no record yet.
+    pub(crate) continues_series: bool,
 }
 
 /// What the cluster has under a name.
@@ -222,6 +225,7 @@ impl Run<'_> {
                     for (row, number) in series.iter().zip(numbers) {
                         identities.fingerprints.insert(row.index, entries[start + number].fingerprint);
                     }
+                    identities.continues_series |= !unsent.is_empty();
                     for pair in unsent.windows(2) {
                         identities.predecessors.insert(series[pair[1]].index, series[pair[0]].index);
                     }

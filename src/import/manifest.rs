@@ -108,6 +108,9 @@ pub(crate) struct PlannedRun<'a> {
     pub(crate) is_new: bool,
     /// Whether the user confirms that it has every row that was sent without a manifest.
     pub(crate) adopt: bool,
+    /// Whether it would send a row of a [series](super::erasable). A lost revision may have paid that row under another
+    /// name, so that being listed is not enough.
+    pub(crate) continues_series: bool,
 }
 
 /// Why rows may have been sent that the manifest does not list.
@@ -131,7 +134,7 @@ pub(crate) async fn register(books: &Books, run: &PlannedRun<'_>, timeout: Durat
     // Before adding rows to an existing run, make sure that it has sent none that the manifest lacks.
     while !run.is_new
         && !run.adopt
-        && manifest.needs_revision()
+        && (manifest.needs_revision() || run.continues_series)
         && let Some(gap) = manifest.find_gap().await.map_err(|status| manifest.not_started(status))?
     {
         // The gap may only seem to exist, because a concurrent run has written its markers since we read the pages. It
@@ -162,7 +165,7 @@ pub(super) struct Listing {
 
 /// The rows that a run's manifest has so far, by their fingerprints.
 pub(super) async fn listed(books: &Books, run_id: &str, timeout: Duration) -> Result<HashMap<u128, Listing>, Failure> {
-    let run = PlannedRun { id: run_id, rows: &[], is_new: false, adopt: false };
+    let run = PlannedRun { id: run_id, rows: &[], is_new: false, adopt: false, continues_series: false };
     let mut manifest = Manifest::open(books, &run, timeout).await?;
     let mut listed = HashMap::new();
     while let Some(page) = manifest.read_page().await? {

@@ -62,7 +62,13 @@ pub(super) async fn register(client: &Client, plan: &RunPlan) -> Result<(), Fail
     if rows.is_empty() && !plan.may_be_rerun {
         return Ok(());
     }
-    let run = PlannedRun { id: &plan.row_ids.run_id, rows: &rows, is_new: !plan.may_be_rerun, adopt: plan.adopt };
+    let run = PlannedRun {
+        id: &plan.row_ids.run_id,
+        rows: &rows,
+        is_new: !plan.may_be_rerun,
+        adopt: plan.adopt,
+        continues_series: false,
+    };
     manifest::register(&Books::new(client.clone()), &run, plan.deadline.unwrap_or(MANIFEST_TIMEOUT)).await
 }
 

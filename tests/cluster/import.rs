@@ -253,6 +253,15 @@ fn appending(letters: &str) -> String {
     letters.chars().map(row).collect()
 }
 
+/// Lists rows in the first page of a run's manifest, without sending them.
+fn write_first_page(cluster: &TestCluster, run_id: &str, rows: &str) {
+    let name: TxnName = format!("{run_id}:manifest:1").parse().unwrap();
+    let page =
+        Transaction::default().named(Naming { note: format!("drachma manifest 1\n{rows}").into(), ..name.into() });
+    let client = cluster.connect(0, Some(TIMEOUT));
+    assert_eq!(cluster.block_on(client.transact(&page, None)).status, Status::Committed);
+}
+
 /// The text of the first page of a run's manifest.
 fn first_page(cluster: &TestCluster, run_id: &str) -> String {
     let client = cluster.connect(0, Some(TIMEOUT));
@@ -315,12 +324,10 @@ fn rows_with_erasable_values_are_paid_once_after_an_old_run_or_a_lost_manifest()
     };
 
     // Version 0.4.0 has listed two rows, and paid the first.
-    let note = format!("drachma manifest 1\n{} 1 name \n{} 2 name \n", whole_row("old", 'a'), whole_row("old", 'b'));
-    let naming = Naming { note: note.into(), .."old:manifest:1".parse::<TxnName>().unwrap().into() };
-    let client = cluster.connect(0, Some(TIMEOUT));
-    assert_eq!(
-        cluster.block_on(client.transact(&Transaction::default().named(naming), None)).status,
-        Status::Committed
+    write_first_page(
+        &cluster,
+        "old",
+        &format!("{} 1 name \n{} 2 name \n", whole_row("old", 'a'), whole_row("old", 'b')),
     );
     pay(format!("old:{}", whole_row("old", 'a')), "a");
     assert_refused(&cluster, "old", &appending("ax"), CHANGED);
@@ -366,7 +373,19 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     for marker in markers {
         partial.run_cli(0, &format!("txn cancel {marker}"));
     }
+    // A lost revision has put a row before `y`, which was then paid under the second name of their series.
+    let name = |number: u8| {
+        let content = b"series\0pay EUR bank a 1 1;append under 3 log;\0\0\0\0";
+        format!("{:032x}", xxh3_128(&[&content[..], &[number]].concat()))
+    };
+    write_first_page(&partial, "series", &format!("{} 1 name \n", name(0)));
+    partial.scratch.file("row", &appending("y").replacen('{', &format!(r#"{{"id": "series:{}", "#, name(1)), 1));
+    partial.run_cli(0, "txn run row");
+    partial.run_cli(0, "txn cancel series:sent:2:0");
     let cluster = restore_into_one_group(&partial);
+    assert_refused(&cluster, "series", &appending("y"), "without a manifest");
+    import(&cluster, 0, "series --adopt", &appending("xy"));
+    assert_eq!(cluster.run_cli(0, "kv get log/1"), "yx\n");
     import(&cluster, 0, "lost", first);
     assert_refused(&cluster, "lost --column ignore=id", first, "without a manifest");
     assert_refused(&cluster, "lost", &first.replace("007", "7"), "without a manifest");
@@ -376,7 +395,7 @@ fn a_restored_run_that_lacks_pages_pays_nothing_new_until_it_is_adopted() {
     import(&cluster, 0, "grown --adopt", &format!("{second}009,bank,c,1.00\n"));
     assert_refused(&cluster, "grown", &second, CHANGED);
     import(&cluster, 0, "new", "bank,c,1.00\n");
-    assert_balances(&cluster, "1.00, 1.00, 2.00");
+    assert_balances(&cluster, "3.00, 1.00, 2.00");
 }
 
 #[test]

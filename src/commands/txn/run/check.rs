@@ -25,6 +25,8 @@ pub(super) struct CheckedRows {
     pub(super) rows: Vec<(ManifestEntry, TxnId)>,
     /// See [`Identities::predecessors`].
     pub(super) predecessors: HashMap<usize, usize>,
+    /// See [`Identities::continues_series`].
+    pub(super) continues_series: bool,
 }
 
 pub(super) async fn check(
@@ -33,7 +35,7 @@ pub(super) async fn check(
     run_id: Option<&str>,
 ) -> Result<CheckedRows, Failure> {
     let grant = context.client.grant(context.timeout).await?;
-    let Identities { fingerprints, predecessors } = match run_id {
+    let Identities { fingerprints, predecessors, continues_series } = match run_id {
         Some(run_id) => identify_erasable(context, files, run_id).await?,
         None => Identities::default(),
     };
@@ -74,7 +76,7 @@ pub(super) async fn check(
         return Err(failure.hint(NAME_THE_RUN));
     }
     accounts.finish(context).await?;
-    Ok(CheckedRows { rows, predecessors })
+    Ok(CheckedRows { rows, predecessors, continues_series })
 }
 
 /// Finds the identities of the rows whose whole content must not be hashed.

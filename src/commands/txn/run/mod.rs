@@ -74,9 +74,10 @@ pub(crate) async fn run(context: &Context, args: &RunArgs) -> Outcome {
     LevelArgs::default().require_linearizable(context)?;
     let options = PaymentOptions { ledger: args.ledger.clone(), code: args.code, mappings: args.column.clone() };
     let files = TransactionFiles::read(&args.file, &options)?;
-    let CheckedRows { rows: checked, predecessors } = check::check(context, &files, args.run_id.as_deref()).await?;
+    let CheckedRows { rows: checked, predecessors, continues_series } =
+        check::check(context, &files, args.run_id.as_deref()).await?;
     if let Some(id) = &args.run_id {
-        let run = PlannedRun { id, rows: &checked, is_new: false, adopt: args.adopt };
+        let run = PlannedRun { id, rows: &checked, is_new: false, adopt: args.adopt, continues_series };
         manifest::register(&context.books, &run, context.timeout).await?;
     }
 
