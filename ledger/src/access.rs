@@ -18,6 +18,8 @@
 //! - **A reserved key belongs to its ledger**, whose readers read it. Only an update changes it, even without
 //!   authentication.
 //! - **Only the state tells a refund from a payment, and which accounts have a floor.** See [`RefundProof`].
+//! - **A protected id belongs to a reversal**, even without authentication, so that no writer can keep taking the id
+//!   that a chargeback needs next.
 //! - **`max_amount` bounds each transfer, hold and capture**, because totals grow by gross amounts, which need no
 //!   funds. A transaction may have many: each leaves its row in the history, so they fill an account no faster than
 //!   single transfers. Releases always pass.
@@ -132,6 +134,7 @@ impl<'a> AccessCheck<'a> {
     #[inline]
     pub(crate) fn transfer(self, transfer: &Transfer, [debit, credit]: [AccountLookup; 2]) -> Result<(), AccessError> {
         require(!requires_name(transfer.debit) && self.grant.may_move(transfer.amount))?;
+        require(!transfer.id.is_protected())?;
         if !self.grant.permissions().has_all(transfer.permissions().with(Issue)) {
             require(self.grant.permissions().has_all(transfer.permissions()))?;
             self.floor(transfer.debit)?;
@@ -160,7 +163,7 @@ impl<'a> AccessCheck<'a> {
     pub(crate) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
         require(!transaction.subjects().filter_map(Subject::account).any(requires_name))?;
         require(!transaction.forges_closing(self.grant) && !transaction.forges_follow_up())?;
-        require(transaction.names_allowed_by(self.grant))?;
+        require(transaction.names_allowed_by(self.grant) && !transaction.misuses_protected_id())?;
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Read, subject))?;
         require(self.grant.permissions().has_all(transaction.permissions()))?;
@@ -239,6 +242,10 @@ impl<'a> AccessCheck<'a> {
 
     /// Whether all slots before a refund's are taken, and their reversals are exactly the stated transfers.
     fn has_earlier_reversals(self, of: &TxnName, leg: &RefundedLeg, refund: &Transfer) -> bool {
+        let skipped = leg.skipped_slot(of, refund).and_then(|slot| self.state.history.find(slot));
+        if skipped.is_some_and(|outcome| outcome.is_imported()) {
+            return false;
+        }
         let mut stated = leg.earlier.iter();
         leg.taken_slots(of, refund).all(|slot| match self.state.history.find(slot) {
             None => false,
@@ -336,7 +343,10 @@ impl<'a> AccessCheck<'a> {
 
     /// Checks a cancel (`Write`) or a lookup (`Read`) of an id, or of the name that is given with it.
     pub(crate) fn id(self, permission: Permission, txn: TxnId, name: Option<&TxnName>) -> Result<(), AccessError> {
-        let Some(name) = name else { return self.ids(permission, txn.first) };
+        let Some(name) = name else {
+            require(permission == Read || !txn.id.is_protected())?;
+            return self.ids(permission, txn.first);
+        };
         require(name.txn(self.state.shards.map()) == txn)?;
         self.subject(permission, Subject::Name(name))?;
         match raw_home(name) {

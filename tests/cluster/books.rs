@@ -14,7 +14,7 @@ use drachma_client::books::{
 use drachma_client::{Key, Operation, Outcome, PendingState, Put, Reason, Status, Transaction, TransferId, Value};
 use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::model::{
-    AccountName, Naming, PlaceHold, RecordReply, ReleaseHold, Transfer, TxnName, reversal_id,
+    AccountName, FIRST_PROTECTED_SLOT, Naming, PlaceHold, RecordReply, ReleaseHold, Transfer, TxnName, reversal_id,
 };
 
 use crate::support::{TestCluster, wait_until};
@@ -406,6 +406,8 @@ fn reversals(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let too_large: Vec<_> = (2..REVERSALS_LIMIT + 2).map(|slot| in_slot(slot, 1 << 40)).collect();
     let results = cluster.block_on(cluster.client.transfers(&too_large, None));
     assert!(results.iter().all(|result| result.status == Status::Rejected(Reason::ExceedsCredits)));
+    let protected = [in_slot(FIRST_PROTECTED_SLOT, 1)];
+    assert_eq!(cluster.block_on(cluster.client.transfers(&protected, None))[0].status, Status::Denied);
     caller.expect("disputed", &pay("buyer vendor 9.00"), "9.00");
     let reversed = || {
         let details = cluster.block_on(books.get(&parse("disputed"), None)).unwrap();

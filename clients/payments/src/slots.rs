@@ -3,14 +3,15 @@
 //! Each transfer has a numbered sequence of derived ids, its *slots*. A reversal reads the used ones, and posts under
 //! the first free one. An id commits only once, so a reversal that commits has seen all earlier ones.
 //!
-//! Any writer of the ledger can compute these ids, even before the payment exists, and use them for anything. So a
-//! taken slot proves nothing by itself. It counts only if the engine has marked it as a reversal, which takes the
-//! permission `Refund`, and if its posting has moved money back between the payment's accounts. Every other slot is
-//! passed over, and counts towards no limit. An amount is never assumed.
+//! Any writer of the ledger can compute these ids, even before the payment exists, and use the first [`OPEN_SLOTS`] for
+//! anything. So a taken slot proves nothing by itself. It counts only if the engine has marked it as a reversal, which
+//! takes the permission `Refund`, and if its posting has moved money back between the payment's accounts. Every other
+//! slot is passed over, and counts towards no limit. An amount is never assumed.
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
-    IdRecord, Operation, Outcome, PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg, Transfer, TxnName, reversal_id,
+    FIRST_PROTECTED_SLOT, IdRecord, OPEN_SLOTS, Operation, Outcome, PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg,
+    Transfer, TxnName, reversal_id,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::Date;
@@ -76,6 +77,22 @@ impl ReversalSlots {
 
     pub(crate) fn id(&self, slot: u32) -> TxnId {
         TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
+    }
+
+    /// Takes the outcomes of the slots from `next` on. Returns whether one of them is the first free slot.
+    fn take_all(&mut self, found: &[Option<IdRecord>]) -> bool {
+        for used in found {
+            // Version 0.4.0 went on past the open slots. Its reversals there, and all slots before them, have come from
+            // a backup. So reading stops at the first other one, and a writer cannot prolong it.
+            let is_past_open = (OPEN_SLOTS..FIRST_PROTECTED_SLOT).contains(&self.next);
+            if is_past_open && !used.is_some_and(|used| used.is_imported) {
+                self.next = FIRST_PROTECTED_SLOT;
+                return false;
+            }
+            let Some(used) = used else { return true };
+            self.take(used);
+        }
+        false
     }
 
     /// Counts the outcome of the slot `next`, if it is a reversal of this transfer.
@@ -154,11 +171,8 @@ impl SlotScan {
         let mut windows = found.chunks(self.count as usize);
         self.open.retain(|index| {
             let slots = &mut all[*index];
-            let end = slots.next + self.count;
-            for used in windows.next().unwrap_or_default().iter().map_while(Option::as_ref) {
-                slots.take(used);
-            }
-            slots.next == end && slots.is_open()
+            let has_free_slot = slots.take_all(windows.next().unwrap_or_default());
+            !has_free_slot && slots.is_open()
         });
         self.count = (self.count * 4).min(MAX_READ_SLOTS);
         Ok((!self.open.is_empty()).then_some(self))

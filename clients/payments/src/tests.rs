@@ -150,7 +150,17 @@ fn see(inputs: &mut PlanInputs, earlier: &Transaction) {
 /// The record of a transfer id that has been used.
 fn used(outcome: Outcome, transfer: Option<Transfer>) -> IdRecord {
     let txn = TxnId { id: TransferId(1), first: AccountId(1) };
-    IdRecord { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None, is_reversal: false }
+    IdRecord {
+        txn,
+        outcome,
+        at: Date(7),
+        transfer,
+        state: None,
+        blame: None,
+        transaction: None,
+        is_reversal: false,
+        is_imported: false,
+    }
 }
 
 /// The code and the field of a refusal, as text. Panics on any other result.

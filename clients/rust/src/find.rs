@@ -216,6 +216,7 @@ mod tests {
                 blame: None,
                 transaction: None,
                 is_reversal: false,
+                is_imported: false,
             }
         };
         let open = Some(PendingState::Open);

@@ -92,7 +92,7 @@ fn referenced_ids(history: &mut History, shards: &Shards, transaction: &Transact
     if let Some(proof) = transaction.refund_proof() {
         prefetch::refunded(history, proof.of.txn(shards.map()));
         for (leg, refund) in proof.transfers(transaction) {
-            for slot in leg.taken_slots(&proof.of, refund) {
+            for slot in leg.taken_slots(&proof.of, refund).chain(leg.skipped_slot(&proof.of, refund)) {
                 history.prefetch(slot);
             }
         }

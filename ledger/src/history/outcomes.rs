@@ -148,6 +148,17 @@ pub(crate) enum StoredOutcome {
     Posted(PostedRow),
 }
 
+impl StoredOutcome {
+    /// Whether it has come from a backup, or with its shard from another group.
+    pub(crate) fn is_imported(&self) -> bool {
+        match self {
+            StoredOutcome::Row(OutcomeRow { period, .. }) | StoredOutcome::Posted(PostedRow { period, .. }) => {
+                *period != 0
+            }
+        }
+    }
+}
+
 impl History {
     /// Finds the row that holds an id's outcome.
     pub(crate) fn find(&self, txn: TxnId) -> Option<StoredOutcome> {

@@ -61,10 +61,13 @@ impl Page<'_> {
 
 /// The first record of an id whose account is here, as far as the user may see it.
 pub(super) fn one(view: LedgerView<'_>, txn: TxnId, by: &Grant, row_budget: &mut usize) -> Option<IdRecord> {
-    let record = match view.state.history.find(txn)? {
+    let stored = view.state.history.find(txn)?;
+    let is_imported = stored.is_imported();
+    let record = match stored {
         StoredOutcome::Posted(row) => record_for_posting(txn, &row.posted),
         StoredOutcome::Row(row) => *records_for_outcome(view, txn, &row, row_budget).first()?,
     };
+    let record = IdRecord { is_imported, ..record };
     // A transaction under this id may have posted in another ledger. The id must not look free because of that, or a
     // reversal would try it for ever.
     let without_transfer = IdRecord { transfer: None, ..record };
@@ -125,7 +128,8 @@ fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_b
     let outcome = row.outcome;
     let at = row.at.date;
     let OutcomeRow { blame, within: transaction, is_reversal, .. } = *row;
-    let alone = IdRecord { txn, outcome, at, transfer: None, state: None, blame, transaction, is_reversal };
+    let alone =
+        IdRecord { txn, outcome, at, transfer: None, state: None, blame, transaction, is_reversal, is_imported: false };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
@@ -185,5 +189,6 @@ fn record_for_posting(txn: TxnId, posted: &PostedTransfer) -> IdRecord {
         blame: None,
         transaction,
         is_reversal: false,
+        is_imported: false,
     }
 }

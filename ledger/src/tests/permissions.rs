@@ -3,8 +3,9 @@
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
 use drachma_protocol::model::Permission::{self, Authors, Backup, Control, Force, Issue, Open, Pay, Read, Refund};
 use drachma_protocol::model::{
-    CaptureHold, ChangeFilter, Condition, Flags, IdRecord, Key, Naming, Operation, PlaceHold, Put, RecordReply,
-    RefundProof, RefundedLeg, ReleaseHold, Reply, Transaction, TxnName, Update, UserRole, Value, reversal_id,
+    CaptureHold, ChangeFilter, Condition, FIRST_PROTECTED_SLOT, Flags, IdRecord, Key, Naming, OPEN_SLOTS, Operation,
+    PlaceHold, Put, RecordReply, RefundProof, RefundedLeg, ReleaseHold, Reply, Transaction, TxnName, Update, UserRole,
+    Value, reversal_id,
 };
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::to_vec;
@@ -218,6 +219,66 @@ fn no_use_of_its_slots_counts_as_a_refund_or_prevents_one() {
     let used = slot_record(&fixture, 9, &clerk).unwrap();
     assert_eq!((used.is_reversal, used.transfer), (true, Some(back(9, 5))));
     assert_eq!(send(&mut fixture, &clerk, &refund(4, &name(0), claim(10, &[]), back(10, 1))).result, DENIED);
+}
+
+#[test]
+fn a_writer_can_use_up_only_the_open_slots() {
+    let mut fixture = paid();
+    let clerk = with(&[Refund, Force]);
+    let protected = back(FIRST_PROTECTED_SLOT, 1);
+    let first = refund(1, &name(0), claim(FIRST_PROTECTED_SLOT, &[]), protected);
+    assert_eq!(send(&mut fixture, &clerk, &first).result, DENIED, "an open slot is free");
+    fixture.run_one(transfers(&(0..OPEN_SLOTS).map(|slot| back(slot, 0)).collect::<Vec<_>>()));
+    let skipped = refund(1, &name(0), claim(OPEN_SLOTS, &[]), protected);
+    assert_eq!(send(&mut fixture, &clerk, &skipped).result, DENIED, "the next refund would not count it");
+    fixture.transfer(back(OPEN_SLOTS, 0));
+
+    let Transfer { id, debit, credit, .. } = protected;
+    let release = Operation::Release(ReleaseHold { id, pending: id, debit, credit });
+    let hold = Operation::Hold(PlaceHold { transfer: protected, timeout: None });
+    for transaction in [
+        transaction_of(id.0, &[pay(BANK, 1, 1), pay(BANK, 1, 1)]),
+        transaction_of(7, &[Operation::Transfer(protected), pay(1, BANK, 1)]),
+        named(&name(1), &[], &[hold]),
+        named(&name(1), &[], &[release]),
+    ] {
+        assert_eq!(run(&mut fixture, &transaction).result, DENIED, "{transaction:?}");
+    }
+    let disguised = named(&name(1), &[], &[Operation::Transfer(protected)]);
+    assert_eq!(send(&mut fixture, &with(&[Pay, Issue]), &disguised).result, DENIED);
+    assert_eq!(fixture.transfer(protected), Some(DENIED));
+    fixture.run_one(cancel(protected));
+    assert_eq!(slot_record(&fixture, FIRST_PROTECTED_SLOT, &clerk), None);
+
+    assert_eq!(send(&mut fixture, &clerk, &first).result, COMMITTED);
+    let mut next = |earlier: &[Transfer], amount| {
+        let second = refund(2, &name(0), claim(FIRST_PROTECTED_SLOT + 1, earlier), back(0, amount));
+        send(&mut fixture, &clerk, &second).result
+    };
+    assert_eq!([next(&[], 4), next(&[protected], 5), next(&[protected], 4)], [DENIED, DENIED, COMMITTED]);
+}
+
+#[test]
+fn no_proof_skips_a_restored_reversal_behind_the_open_slots() {
+    let restored = |taken: u32| {
+        restore::restored_after(|old| {
+            old.create(&[account(BANK, Flags::NONE)]);
+            old.committed(&noted(named(&name(0), &[], &[pay(1, BANK, 5)])));
+            old.run_one(transfers(&(0..taken).map(|slot| back(slot, 0)).collect::<Vec<_>>()));
+            if taken > OPEN_SLOTS {
+                old.committed(&named(&name(1), &[], &[Operation::Transfer(back(taken, 5))]));
+            }
+        })
+    };
+    let clerk = with(&[Refund]);
+    let again = refund(2, &name(0), claim(FIRST_PROTECTED_SLOT, &[]), back(0, 5));
+    assert_eq!(send(&mut restored(OPEN_SLOTS), &clerk, &again).result, COMMITTED);
+    let mut fixture = restored(OPEN_SLOTS + 1);
+    assert_eq!(send(&mut fixture, &clerk, &again).result, DENIED);
+
+    fixture.transfer(back(OPEN_SLOTS + 2, 0));
+    let is_imported = |slot| slot_record(&fixture, OPEN_SLOTS + slot, &clerk).unwrap().is_imported;
+    assert_eq!([0, 1, 2].map(is_imported), [true, true, false]);
 }
 
 #[test]

@@ -216,6 +216,14 @@ fn restored(owners: [GroupId; 3], rows: &[Change]) -> [(LedgerFixture, Genesis);
     machine.start()
 }
 
+/// The only group of a cluster that is restored from the backup of another one, which has done `work`.
+pub(super) fn restored_after(work: impl FnOnce(&mut LedgerFixture)) -> LedgerFixture {
+    let mut old = old_cluster();
+    work(&mut old[0].0);
+    let [(g1, _), _] = restored([G1; 3], &read(&mut old, ChangeFilter::ALL).rows);
+    g1
+}
+
 /// Transfers with scattered ids, within g1 and between both groups. Every fifth is rejected.
 fn traffic(count: usize) -> Vec<Transfer> {
     let legs = [(1, 2, 1), (2, 3, 1), (3, 11, 1), (11, 1, 1), (4, 5, 99)].into_iter().cycle().take(count);

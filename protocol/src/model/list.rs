@@ -294,8 +294,11 @@ pub struct IdRecord {
     /// Whether a named transaction has posted a transfer under this id. That needs the permission `Refund`, so only
     /// such a record in the [slot](super::reversal_id) of a payment counts as its reversal.
     pub is_reversal: bool,
+    /// Whether the outcome has come from a backup, or with its shard from another group. Only the reply to
+    /// [`Operation::Outcome`](super::Operation::Outcome) says so.
+    pub is_imported: bool,
 }
-wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction, is_reversal });
+wire_struct!(IdRecord { txn, outcome, at, transfer, state; blame, transaction, is_reversal, is_imported });
 
 impl ListedRows {
     #[expect(clippy::len_without_is_empty, reason = "pages are counted, and an empty one is not the last")]

@@ -63,7 +63,7 @@ pub use pending::{CaptureHold, Expire, PendingState, PendingTransfer, PlaceHold,
 pub use period::PeriodFence;
 pub use permission::{Permission, Permissions, UserRole};
 pub use record::{Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rejection, RejectionCause, WITHHELD_DIGEST};
-pub use refund::{PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg, reversal_id};
+pub use refund::{FIRST_PROTECTED_SLOT, OPEN_SLOTS, PROOF_SLOTS_LIMIT, RefundProof, RefundedLeg, reversal_id};
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, ScanRows, SwappedValues};
 pub use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use reserved::MetadataPair;

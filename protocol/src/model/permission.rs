@@ -374,6 +374,9 @@ impl Transaction {
         if self.forges_follow_up() {
             return Some("may not refer to a payment in a note without the condition that it has committed".to_owned());
         }
+        if self.misuses_protected_id() {
+            return Some("may not use an id that is kept for reversals".to_owned());
+        }
         let access = if self.writes() { Write } else { Read };
         if !by.has(access) {
             return Some(format!("lacks the permission `{access}`"));

@@ -15,7 +15,7 @@ use super::operation::Operation;
 use super::outcome::Outcome;
 use super::pending::PlaceHold;
 use super::record::Record;
-use super::refund::{PROOF_SLOTS_LIMIT, reversal_id_in_note};
+use super::refund::{PROOF_SLOTS_LIMIT, reversal_id_in_note, slots_before};
 use super::search_key::search_key;
 use super::transfer::Transfer;
 use crate::ids::{AccountId, TxnId};
@@ -156,8 +156,9 @@ impl Record {
             let id = |slot| reversal_id_in_note(&payment, step.leg, slot);
             let own = id(step.slot);
             let Some(refund) = transfers(self).find(|transfer| transfer.id == own) else { continue };
-            let slots = (0..step.slot).rev().take(PROOF_SLOTS_LIMIT.div_ceil(steps.len()));
-            ids.extend(slots.map(|slot| TxnId { id: id(slot), first: refund.debit }));
+            let Ok(slot) = u32::try_from(step.slot) else { continue };
+            let slots = slots_before(slot).rev().take(PROOF_SLOTS_LIMIT.div_ceil(steps.len()));
+            ids.extend(slots.map(|slot| TxnId { id: id(slot.into()), first: refund.debit }));
         }
         ids
     }

@@ -434,7 +434,7 @@ impl Transaction {
         }
         if naming.refund.as_ref().is_some_and(|proof| !proof.fits(self)) {
             return Some(
-                "a refund's proof of ordered transfers and at most 256 slots, with a condition on its payment",
+                "a refund's proof of ordered transfers and at most 1024 slots, with a condition on its payment",
             );
         }
         // Otherwise the readers of other ledgers would see these operations in the record.

@@ -333,6 +333,7 @@ fn recorded() -> IdRecord {
         blame: None,
         transaction: None,
         is_reversal: false,
+        is_imported: false,
     }
 }
 

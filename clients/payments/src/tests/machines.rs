@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use drachma_protocol::model::{PendingTransfer, RecordReply, Sides, Status};
+use drachma_protocol::model::{
+    FIRST_PROTECTED_SLOT, OPEN_SLOTS, PendingTransfer, RecordReply, Sides, Status, reversal_id,
+};
 
 use super::*;
 
@@ -156,6 +158,40 @@ fn a_reversal_that_loses_its_slot_reads_on_and_takes_the_rest() {
     );
     assert_eq!(loser.on_answer(Ok(DriverResponse::Outcomes(vec![None; 8]))), None);
     assert_eq!(shown(stored(&sending(&loser))), "Reversed bob alice 5.00");
+}
+
+#[test]
+fn a_chargeback_outruns_any_writer_and_counts_the_reversals_of_an_old_backup() {
+    let paid = made("p", &pay("alice bob 20.00"), None);
+    let id = |slot| reversal_id(&parse("p"), 0, slot);
+    // A writer has cancelled every id that he can. Version 0.4.0 may have left a refund of 15.00 behind some of them.
+    let chargeback = |old_slot: Option<u32>| {
+        let imported: Vec<_> = old_slot.iter().flat_map(|last| 0..=*last).map(id).collect();
+        let outcome = |txn: &TxnId| {
+            let credit = parse::<AccountName>("alice").account(978);
+            let refund = Transfer { id: txn.id, debit: txn.first, credit, amount: 1500, ..Transfer::default() };
+            let record = if imported.last() == Some(&txn.id) {
+                IdRecord { is_reversal: true, ..used(Outcome::Committed, Some(refund)) }
+            } else {
+                used(Outcome::Rejected(Reason::Cancelled), None)
+            };
+            (!txn.id.is_protected()).then_some(IdRecord { is_imported: imported.contains(&txn.id), ..record })
+        };
+        let mut payer = payer("r", Payment { force: true, ..reverse("p", "") }, [found(&paid), euros()]);
+        for _ in 0..10 {
+            let DriverRequest::Outcomes(ids) = payer.question() else { break };
+            assert_eq!(payer.on_answer(Ok(DriverResponse::Outcomes(ids.iter().map(outcome).collect()))), None);
+        }
+        sending(&payer)
+    };
+    for (old_slot, left) in [(None, "20.00"), (Some(3), "5.00"), (Some(OPEN_SLOTS), "5.00"), (Some(1100), "5.00")] {
+        let sent = chargeback(old_slot);
+        assert_eq!(shown(stored(&sent)), format!("Reversed bob alice {left}"));
+        assert_eq!(sent.transfers().next().unwrap().id, id(FIRST_PROTECTED_SLOT));
+        assert!(sent.refund_proof().is_some());
+        let record = Record::of(&sent, Decision::of(None, Date(7))).unwrap();
+        assert!(record.earlier_reversals().iter().map(|slot| slot.id).eq((0..OPEN_SLOTS).rev().map(id)));
+    }
 }
 
 #[test]

@@ -375,6 +375,7 @@ async fn cancel_and_lookup_fail_if_the_id_committed_under_another_account() {
                 blame: None,
                 transaction: None,
                 is_reversal: false,
+                is_imported: false,
             }]
         } else {
             Vec::new()

@@ -134,6 +134,7 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
         blame: None,
         transaction: None,
         is_reversal: false,
+        is_imported: false,
     };
     let fake = FakeCluster::start(&[&[1, 2], &[3]], &[], move |asked| {
         match asked.request.call {
