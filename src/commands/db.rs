@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use drachma_admin::replicas::Absence;
 use drachma_formats::json::ByteString;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall, OperatorAnswer, OperatorCall};
@@ -32,11 +33,11 @@ pub(crate) enum ReplicaValue<V> {
     /// The value is still the initial one. For a key, that means that it does not exist.
     Opening,
     /// The node does not respond.
-    Down,
+    Absent(Absence),
 }
 
-/// Everything on a replica that differs from the opening state; nothing if its node does not respond.
-type ReplicaChanges<K, V> = Option<BTreeMap<K, V>>;
+/// Everything on a replica that differs from the opening state, or why its node does not respond.
+type ReplicaChanges<K, V> = Result<BTreeMap<K, V>, Absence>;
 
 /// An account or key that differs from its opening state on some replica, with its state on each replica of its group.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -93,12 +94,13 @@ fn changed<K: Clone + Ord, V: Clone>(groups: &BTreeMap<GroupId, Replicas<K, V>>)
 }
 
 fn side_by_side<K: Clone + Ord, V: Clone>(replicas: &[(NodeId, ReplicaChanges<K, V>)]) -> Vec<ComparisonRow<K, V>> {
-    let mut all: Vec<&K> = replicas.iter().filter_map(|(_, found)| found.as_ref()).flat_map(BTreeMap::keys).collect();
+    let mut all: Vec<&K> =
+        replicas.iter().filter_map(|(_, found)| found.as_ref().ok()).flat_map(BTreeMap::keys).collect();
     all.sort_unstable();
     all.dedup();
     let state_of = |subject: &K, found: &ReplicaChanges<K, V>| match found {
-        None => ReplicaValue::Down,
-        Some(found) => found.get(subject).map_or(ReplicaValue::Opening, |value| ReplicaValue::Current(value.clone())),
+        Err(absence) => ReplicaValue::Absent(*absence),
+        Ok(found) => found.get(subject).map_or(ReplicaValue::Opening, |value| ReplicaValue::Current(value.clone())),
     };
     let row = |subject: &K| ComparisonRow {
         subject: subject.clone(),
@@ -117,10 +119,10 @@ async fn accounts_on(context: &Context, group: GroupId, node: NodeId) -> Replica
                 found.extend(page.accounts.iter().map(|account| (account.id, account.balance())));
                 from = page.next;
             }
-            _ => return None,
+            _ => return Err(context.admin().absence(&[], node)),
         }
     }
-    Some(found)
+    Ok(found)
 }
 
 async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChanges<Key, Value> {
@@ -133,16 +135,16 @@ async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChan
                 found.extend(page.rows);
                 next = page.next.map(|(shard, key)| (shard, Some(key)));
             }
-            _ => return None,
+            _ => return Err(context.admin().absence(&[], node)),
         }
     }
-    Some(found)
+    Ok(found)
 }
 
 fn account_cell(context: &Context, account: AccountId, state: &ReplicaValue<Balance>) -> Cell {
     match state {
         ReplicaValue::Current(balance) => Cell::number(balance),
-        ReplicaValue::Down => Cell::text("down"),
+        ReplicaValue::Absent(absence) => Cell::text(absence),
         ReplicaValue::Opening if !context.verified => Cell::text("opening"),
         ReplicaValue::Opening => Cell::number(opening(context, account)),
     }
@@ -158,7 +160,7 @@ fn key_cell(state: &ReplicaValue<Value>) -> Cell {
     match state {
         ReplicaValue::Current(value) => Cell::Text(text::brief(value.as_bytes())),
         ReplicaValue::Opening => Cell::Absent,
-        ReplicaValue::Down => Cell::text("(down)"),
+        ReplicaValue::Absent(absence) => Cell::text(format!("({absence})")),
     }
 }
 
@@ -178,6 +180,9 @@ struct Values {
     replicas: Object<NodeId, Cell>,
     key: Cell,
     down: Vec<String>,
+    /// The nodes that run, but do not respond because of a certificate.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    refused: Vec<String>,
 }
 
 fn balances(context: &Context, row: &ComparisonRow<AccountId, Balance>) -> Balances {
@@ -188,10 +193,19 @@ fn balances(context: &Context, row: &ComparisonRow<AccountId, Balance>) -> Balan
 fn values(row: &ComparisonRow<Key, Value>) -> Values {
     let replicas = by_node(row, |state| match state {
         ReplicaValue::Current(value) => Cell::Bytes(value.as_bytes().to_vec()),
-        ReplicaValue::Opening | ReplicaValue::Down => Cell::None,
+        ReplicaValue::Opening | ReplicaValue::Absent(_) => Cell::None,
     });
-    let down = row.replicas.iter().filter(|(_, state)| **state == ReplicaValue::Down).map(|(node, _)| node.to_string());
-    Values { kind: "values", replicas, key: row.subject.name(), down: down.collect() }
+    let nodes = |absence| {
+        let absent = row.replicas.iter().filter(|(_, state)| **state == ReplicaValue::Absent(absence));
+        absent.map(|(node, _)| node.to_string()).collect()
+    };
+    Values {
+        kind: "values",
+        replicas,
+        key: row.subject.name(),
+        down: nodes(Absence::Down),
+        refused: nodes(Absence::Refused),
+    }
 }
 
 fn by_node<K, V>(row: &ComparisonRow<K, V>, cell: impl Fn(&ReplicaValue<V>) -> Cell) -> Object<NodeId, Cell> {
@@ -244,14 +258,14 @@ mod tests {
     fn an_account_changed_on_one_replica_is_shown_for_all() {
         let ten = Balance { negative: false, magnitude: 10 };
         let changed = side_by_side(&[
-            (NodeId(1), Some(BTreeMap::from([(AccountId(5), ten)]))),
-            (NodeId(2), Some(BTreeMap::new())),
-            (NodeId(3), None),
+            (NodeId(1), Ok(BTreeMap::from([(AccountId(5), ten)]))),
+            (NodeId(2), Ok(BTreeMap::new())),
+            (NodeId(3), Err(Absence::Down)),
         ]);
         let expected = BTreeMap::from([
             (NodeId(1), ReplicaValue::Current(ten)),
             (NodeId(2), ReplicaValue::Opening),
-            (NodeId(3), ReplicaValue::Down),
+            (NodeId(3), ReplicaValue::Absent(Absence::Down)),
         ]);
         assert_eq!(changed, [ComparisonRow { subject: AccountId(5), replicas: expected }]);
     }
@@ -261,11 +275,11 @@ mod tests {
         let key = |name: &'static str| Key::new(name).unwrap();
         let value = |text: &'static str| Value::new(text).unwrap();
         let g1 = vec![
-            (NodeId(1), Some(BTreeMap::from([(key("b"), value("down")), (key("c"), value("1"))]))),
-            (NodeId(2), Some(BTreeMap::from([(key("c"), value("2"))]))),
-            (NodeId(3), None),
+            (NodeId(1), Ok(BTreeMap::from([(key("b"), value("down")), (key("c"), value("1"))]))),
+            (NodeId(2), Ok(BTreeMap::from([(key("c"), value("2"))]))),
+            (NodeId(3), Err(Absence::Down)),
         ];
-        let g2 = vec![(NodeId(4), Some(BTreeMap::from([(key("a"), value("x"))])))];
+        let g2 = vec![(NodeId(4), Ok(BTreeMap::from([(key("a"), value("x"))])))];
         let changed = changed(&BTreeMap::from([(GroupId(1), g1), (GroupId(2), g2)]));
         let lines: Vec<String> = changed.iter().map(|row| output::json(&values(row)).unwrap()).collect();
         assert_eq!(

@@ -9,6 +9,7 @@ use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
 use drachma_admin::audit::AuditVerdict;
 use drachma_admin::count;
+use drachma_admin::replicas::Absence;
 use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
 use drachma_protocol::model::Reason;
@@ -69,13 +70,12 @@ pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) bo
 #[serde(untagged)]
 pub(super) enum ReplicaBalance {
     Amount(Amount),
-    /// Its node is stopped.
-    #[serde(serialize_with = "down")]
-    Down,
+    /// Its node does not respond.
+    Absent(#[serde(serialize_with = "absence")] Absence),
 }
 
-fn down<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str("down")
+fn absence<S: Serializer>(absence: impl Display, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&absence)
 }
 
 /// An account whose totals have changed, with its balance on every replica.
@@ -315,17 +315,22 @@ fn describe_action(row: &Row<'_>) -> String {
 fn agreement(replicas: &BTreeMap<String, ReplicaBalance>) -> (String, String) {
     let amount = |balance: &ReplicaBalance| match balance {
         ReplicaBalance::Amount(amount) => Some(amount.0.to_string()),
-        ReplicaBalance::Down => None,
+        ReplicaBalance::Absent(_) => None,
     };
     let up: Vec<String> = replicas.values().filter_map(amount).collect();
     let Some(agreed) = up.first().filter(|first| up.iter().all(|other| other == *first)) else {
-        let each =
-            replicas.iter().map(|(node, balance)| format!("{node} {}", amount(balance).as_deref().unwrap_or("down")));
+        let each = replicas.iter().map(|(node, balance)| match balance {
+            ReplicaBalance::Amount(amount) => format!("{node} {}", amount.0),
+            ReplicaBalance::Absent(absence) => format!("{node} {absence}"),
+        });
         return ("differs".to_owned(), each.collect::<Vec<_>>().join(", "));
     };
     let mut text = format!("{} {}", up.len(), if up.len() == 1 { "up" } else { "agree" });
-    if up.len() < replicas.len() {
-        text += &format!(", {} down", replicas.len() - up.len());
+    for absence in [Absence::Down, Absence::Refused] {
+        let count = replicas.values().filter(|balance| **balance == ReplicaBalance::Absent(absence)).count();
+        if count > 0 {
+            text += &format!(", {count} {absence}");
+        }
     }
     (agreed.clone(), text)
 }
@@ -412,7 +417,9 @@ mod tests {
     fn the_table_names_replicas_only_if_they_differ() {
         let shown = |amounts: [Option<u128>; 3]| {
             let balances = amounts.map(|amount| {
-                amount.map_or(ReplicaBalance::Down, |units| ReplicaBalance::Amount(balance(false, units)))
+                amount.map_or(ReplicaBalance::Absent(Absence::Down), |units| {
+                    ReplicaBalance::Amount(balance(false, units))
+                })
             });
             let (balance, replicas) =
                 agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(balances).collect());
@@ -462,8 +469,10 @@ mod tests {
 
     #[test]
     fn json_has_balances_as_strings_and_stopped_nodes_as_down() {
-        let replicas =
-            [("n1".to_owned(), ReplicaBalance::Amount(balance(false, 9))), ("n2".to_owned(), ReplicaBalance::Down)];
+        let replicas = [
+            ("n1".to_owned(), ReplicaBalance::Amount(balance(false, 9))),
+            ("n2".to_owned(), ReplicaBalance::Absent(Absence::Down)),
+        ];
         let line = BalancesLine::new(3, u128::MAX.to_string(), replicas.into());
         let text = concat!(
             r#"{"kind":"balances","set":3,"account":"340282366920938463463374607431768211455","#,

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_admin::audit::{self, OpeningBalances, ReplicaReader};
+use drachma_admin::replicas::Absence;
 use drachma_client::Status;
 use drachma_client::books;
 use drachma_formats::run_file::Set;
@@ -73,11 +74,12 @@ impl Engine<'_> {
         let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
         let mut lines = Vec::new();
         for group in &reader.groups().await {
-            let mut replicas: BTreeMap<NodeId, Option<Vec<Account>>> = BTreeMap::new();
+            let mut replicas: BTreeMap<NodeId, Result<Vec<Account>, Absence>> = BTreeMap::new();
             for node in &group.nodes {
                 let running = self.cluster.is_running(*node);
                 let accounts = if running { reader.changed_accounts(*node, group.id).await.ok() } else { None };
-                replicas.insert(*node, accounts);
+                let is_refused = self.connection().client.refusal_of(*node).is_some();
+                replicas.insert(*node, accounts.ok_or(if is_refused { Absence::Refused } else { Absence::Down }));
             }
             let rows = side_by_side(opening, &replicas);
             let rows = rows.into_iter().filter(|(account, _)| named.contains(account));
@@ -170,7 +172,7 @@ impl Engine<'_> {
 /// opening balance; accounts created later that it does not have yet are omitted.
 fn side_by_side(
     opening: OpeningBalances,
-    replicas: &BTreeMap<NodeId, Option<Vec<Account>>>,
+    replicas: &BTreeMap<NodeId, Result<Vec<Account>, Absence>>,
 ) -> BTreeMap<AccountId, BTreeMap<String, ReplicaBalance>> {
     let mut rows: BTreeMap<AccountId, BTreeMap<String, ReplicaBalance>> = BTreeMap::new();
     for (node, accounts) in replicas {
@@ -184,13 +186,13 @@ fn side_by_side(
         let is_initial = (1..=u128::from(opening.accounts)).contains(&account.0);
         for (node, accounts) in replicas {
             match accounts {
-                None => {
-                    row.insert(node.to_string(), ReplicaBalance::Down);
+                Err(absence) => {
+                    row.insert(node.to_string(), ReplicaBalance::Absent(*absence));
                 }
-                Some(_) if is_initial => {
+                Ok(_) if is_initial => {
                     row.entry(node.to_string()).or_insert(opening_balance);
                 }
-                Some(_) => {}
+                Ok(_) => {}
             }
         }
     }
@@ -214,9 +216,9 @@ mod tests {
     #[test]
     fn changed_balances_are_listed_for_every_replica() {
         let replicas = BTreeMap::from([
-            (NodeId(1), Some(vec![account(1, 1, 10), account(500, 7, 0)])),
-            (NodeId(2), Some(vec![])),
-            (NodeId(3), None),
+            (NodeId(1), Ok(vec![account(1, 1, 10), account(500, 7, 0)])),
+            (NodeId(2), Ok(vec![])),
+            (NodeId(3), Err(Absence::Down)),
         ]);
         let rows = side_by_side(OpeningBalances { accounts: 100, balance: 10 }, &replicas);
         let row = |cells: &[(&str, ReplicaBalance)]| {
@@ -228,10 +230,10 @@ mod tests {
                 row(&[
                     ("n1", replica_balance(false, 9)),
                     ("n2", replica_balance(false, 10)),
-                    ("n3", ReplicaBalance::Down),
+                    ("n3", ReplicaBalance::Absent(Absence::Down)),
                 ]),
             ),
-            (AccountId(500), row(&[("n1", replica_balance(true, 7)), ("n3", ReplicaBalance::Down)])),
+            (AccountId(500), row(&[("n1", replica_balance(true, 7)), ("n3", ReplicaBalance::Absent(Absence::Down))])),
         ]);
         assert_eq!(rows, expected);
     }
