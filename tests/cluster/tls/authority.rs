@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_tls::{Authority, Certificate, DAY, Domain, files};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 
@@ -20,14 +20,18 @@ const N3: NodeId = NodeId(3);
 
 /// A key and a certificate from the CA in `directory`, valid between these days from now.
 fn issue(directory: &Path, names: &[&str], from: i64, until: i64) -> String {
+    issue_for_seconds(directory, names, from * DAY, until * DAY)
+}
+
+fn issue_for_seconds(directory: &Path, names: &[&str], from: i64, until: i64) -> String {
     let read = |file| fs::read_to_string(directory.join(file)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
-    let day = |days: i64| {
-        rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs((drachma_tls::now() + days * DAY) as u64)
+    let moment = |seconds: i64| {
+        rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs((drachma_tls::now() + seconds) as u64)
     };
     let mut params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
-    params.not_before = day(from);
-    params.not_after = day(until);
+    params.not_before = moment(from);
+    params.not_after = moment(until);
     let key = KeyPair::generate().unwrap();
     key.serialize_pem() + &params.signed_by(&key, &issuer).unwrap().pem()
 }
@@ -126,6 +130,29 @@ fn an_expiring_certificate_or_token_of_a_user_is_reported_until_it_is_replaced()
     cluster.edit_access(|list| list.replace("created = \"20", "created = \"19"));
     cluster.assert_cli(1, "cluster health", "of the user shop expires within a day");
     cluster.assert_cli(0, "access token list", "due");
+}
+
+#[test]
+fn leaders_whose_certificates_expire_hand_over_to_a_node_that_clients_can_reach() {
+    let mut cluster = TestCluster::secure("expired-leaders", &[]);
+    let trusted = fs::read_to_string(cluster.identity("ca")).unwrap();
+    let leader = cluster.await_leader(GroupId(1), None);
+    let next = NodeId(leader.0 % 3 + 1);
+    let last = NodeId(next.0 % 3 + 1);
+    for node in [leader, next] {
+        let name = Domain::default().node(node);
+        let expiring = issue_for_seconds(cluster.local.tls().path(), &[&name, "node.drachma"], -DAY, 4);
+        files::write(&cluster.identity(&node.to_string()), &(expiring + &trusted)).unwrap();
+    }
+    wait_until("the certificates have expired", || {
+        text(&cluster.cli(&["node", "ping"]).stdout).matches("certificate refused").count() == 2
+    });
+    wait_until("the last node leads", || {
+        cluster.block_on(cluster.client.leader(GroupId(1), TIMEOUT)).is_some_and(|(node, _)| node == last)
+    });
+    cluster.run_cli(0, "transfer 1 2 1 --id 1");
+    let balances = text(&cluster.cli(&["db"]).stdout);
+    assert!(balances.contains("certificate refused") && !balances.contains("down"), "{balances}");
 }
 
 #[test]

@@ -11,6 +11,7 @@
 
 mod access;
 mod clients;
+mod expired;
 mod ingress;
 mod locations;
 mod own_requests;
@@ -48,6 +49,7 @@ use crate::storage::blocking;
 use crate::transport::{InboundHandler, Links};
 use access::{AccessControl, Disposition};
 use clients::Clients;
+use expired::ExpiredHandovers;
 use ingress::Ingress;
 use locations::Locations;
 use own_requests::{OWN_CONNECTION, OwnRequests, Purpose};
@@ -93,6 +95,7 @@ pub(crate) struct GatewayActor {
     turn: Turn,
     locations: Locations,
     own_requests: OwnRequests,
+    expired_handovers: ExpiredHandovers,
     monitor: Monitor,
 }
 
@@ -121,6 +124,7 @@ pub(crate) fn start(
         turn: Turn::new(context.address(), node.registry.gateway().gauge.clone()),
         locations,
         own_requests: OwnRequests::default(),
+        expired_handovers: ExpiredHandovers::default(),
         monitor,
     };
     let NodeEnvironment { registry, reconnect, counters, .. } = node.clone();
@@ -339,6 +343,23 @@ impl GatewayActor {
         }
     }
 
+    /// Offers the leaderships of a node whose certificate has [`expired`] to the other voters.
+    fn hand_over_if_expired(&mut self) {
+        if !self.node.security.as_ref().is_some_and(|security| security.has_expired()) {
+            self.expired_handovers = ExpiredHandovers::default();
+            return;
+        }
+        let map = self.node.identity.view.map();
+        let now = self.node.clock.now();
+        for fact in map.open_groups() {
+            if self.monitor.leads(fact.group)
+                && let Some(successor) = self.expired_handovers.successor(self.node.identity.node, fact, now)
+            {
+                self.hand_over(Purpose::Handover, fact.group, Some(successor));
+            }
+        }
+    }
+
     /// Sends the monitor's requests for the roles' status, unless a poll is in progress.
     fn begin_poll(&mut self, context: &mut Context<Self>) {
         let is_served = |request: &Request| match Responder::of(&request.call) {
@@ -376,6 +397,7 @@ impl Actor for GatewayActor {
         context.run_interval(POLL_EVERY, |gateway, context| {
             gateway.turn.on_event();
             gateway.hand_over_if_outdated();
+            gateway.hand_over_if_expired();
             gateway.begin_poll(context);
         });
         context.run_interval(ORPHAN_EXPIRY_INTERVAL, |gateway, _| {

@@ -27,7 +27,7 @@ use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::health::ProblemsPage;
 use drachma_protocol::message::load::NodeReport;
-use drachma_protocol::message::operator::{Counter, NodeStatus, OperatorAnswer};
+use drachma_protocol::message::operator::{Counter, LeaderPhase, NodeStatus, OperatorAnswer};
 use drachma_protocol::placement::account_locations::AccountDirectory;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::{Span, Timestamp};
@@ -60,6 +60,7 @@ pub(crate) struct Monitor {
     reporter: LoadReporter,
     // As of the last poll.
     erasure: Option<ErasureStatus>,
+    led_groups: Vec<GroupId>,
     /// Set while the node can serve no request. The HTTP API reads it.
     pub(crate) is_cut_off: Arc<AtomicBool>,
     is_stopping: bool,
@@ -88,6 +89,7 @@ impl Monitor {
             problems: ProblemTracker::default(),
             reporter: LoadReporter::default(),
             erasure: None,
+            led_groups: Vec::new(),
             is_cut_off: Arc::default(),
             is_stopping: false,
             poll: None,
@@ -110,6 +112,11 @@ impl Monitor {
             memory: memory.status().into(),
             erasure: self.erasure.clone().map(Box::new),
         }
+    }
+
+    /// Whether this node led a group at the last poll.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.led_groups.contains(&group)
     }
 
     /// Takes a reader's report of a row of the change stream that it cannot get past.
@@ -180,6 +187,8 @@ impl Monitor {
     pub(crate) fn end_poll(&mut self, accounts: &AccountDirectory) -> Vec<(Origin, Response)> {
         let Some(StatusPoll { mut views, load_requests, .. }) = self.poll.take() else { return Vec::new() };
         self.erasure = erasure::step(&self.node, &views, self.erasure.as_ref());
+        let serves = |view: &GroupView| view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving);
+        self.led_groups = views.iter().filter(|(_, view)| serves(view)).map(|(group, _)| *group).collect();
         let health = self.health.sample(&self.node, &self.map_sync, self.erasure.clone());
         let map = self.node.identity.view.map();
         let now = self.node.clock.now();

@@ -139,6 +139,11 @@ impl Security {
         seconds_left(first)
     }
 
+    /// Whether the certificate with which the node accepts clients and peers has expired.
+    pub(crate) fn has_expired(&self) -> bool {
+        seconds_left(self.credentials().expires()) == 0
+    }
+
     /// Whether the node's own certificate is revoked.
     pub(crate) fn is_revoked(&self) -> bool {
         self.rules().revokes(&self.credentials().certificate().serial)
