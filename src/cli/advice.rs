@@ -144,6 +144,9 @@ fn hint(error: &Error) -> Option<String> {
             "requests are not affected. Start its nodes; `drachma status` names those that are down. To change groups, \
              members or shards without it, add --direct. If it is lost for good, run `drachma cluster placement reset`"
         }
+        Error::PlacementWithoutDate { .. } => {
+            "synchronise the clocks of its nodes with NTP. To replace one of them before that, add --direct"
+        }
         Error::NoPlacementGroup => {
             "`drachma cluster placement reset` creates one; until then, add --direct to make a change"
         }

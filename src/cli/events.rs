@@ -1,7 +1,10 @@
 //! Submits a command's event (a change of groups, members or shard owners that the placement group executes), follows
 //! it, and describes its steps.
 
+use std::cell::RefCell;
+use std::future::pending;
 use std::io;
+use std::time::Duration;
 
 use clap::Args;
 use drachma_actors::placer::detail;
@@ -15,10 +18,13 @@ use drachma_protocol::progress::fraction;
 use super::Context;
 use super::exit::{Exit, Outcome};
 use super::output::{self, Cell};
+use super::startup::date_warnings;
 use super::watch::StatusLine;
 
 /// Maximum number of steps in the status line.
 const SHOWN_STEPS: usize = 4;
+/// How long an event runs before the command checks whether it waits for a group without a date.
+const DATE_CHECK_AFTER: Duration = Duration::from_secs(2);
 
 /// How a command's event is submitted.
 #[derive(Args, Clone, Debug, Default)]
@@ -50,6 +56,7 @@ pub(crate) async fn run(
 ) -> Outcome {
     let request = EventRequest { reason: options.reason.clone().unwrap_or_default(), force: options.force, ..request };
     let admin = &context.admin();
+    let groups: Vec<_> = request.groups().into_iter().collect();
     let mut submitted = None;
     let outcome = StatusLine::new(1).run(async |status_line| {
         let watcher = submitted.insert(if options.direct {
@@ -63,11 +70,24 @@ pub(crate) async fn run(
         // A repeated command does not report the steps that had ended before it.
         let mut reported: Vec<_> = watcher.event().steps.iter().map(|step| step.stage.has_ended()).collect();
         let mut copies = vec![FirstRound::default(); reported.len()];
-        watcher
-            .follow(admin, if detach { FollowUntil::Started } else { FollowUntil::Ended }, |current| {
-                show(current, &mut reported, &mut copies, status_line)
-            })
-            .await
+        // To the placer, a group without a date only looks silent.
+        let warnings = RefCell::new(Vec::new());
+        let check_dates = async {
+            tokio::time::sleep(DATE_CHECK_AFTER).await;
+            warnings.replace(date_warnings(&context.client, &groups).await);
+            pending().await
+        };
+        let until = if detach { FollowUntil::Started } else { FollowUntil::Ended };
+        let follow = watcher.follow(admin, until, |current| {
+            for warning in warnings.take() {
+                status_line.event(&warning);
+            }
+            show(current, &mut reported, &mut copies, status_line);
+        });
+        tokio::select! {
+            result = Box::pin(follow) => result,
+            never = Box::pin(check_dates) => never,
+        }
     });
     let outcome = outcome.await;
     if let Some(watcher) = &submitted {

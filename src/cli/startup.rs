@@ -49,11 +49,17 @@ async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result
     }
     // The nodes keep running, because they begin to write as soon as the clocks are corrected.
     if let Ok(client) = Client::connect(cluster.client_options(Some(FIRST_DATE_TIMEOUT))).await {
-        for line in ClockSurvey::take(&client, &groups, FIRST_DATE_TIMEOUT).await.without_date {
-            output::remark(format!("warning: {line}"));
+        for warning in date_warnings(&client, &groups).await {
+            output::remark(warning);
         }
     }
     Ok(())
+}
+
+/// A warning for each of these groups that has never had an agreed date.
+pub(crate) async fn date_warnings(client: &Client, groups: &[GroupId]) -> Vec<String> {
+    let survey = ClockSurvey::take(client, groups, FIRST_DATE_TIMEOUT).await;
+    survey.without_date.iter().map(|line| format!("warning: {line}; synchronise them with NTP")).collect()
 }
 
 /// The clocks of some groups, as their leaders see them.

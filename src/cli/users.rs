@@ -278,7 +278,7 @@ async fn current(admin: &Admin) -> Result<AccessList, Failure> {
 /// The failure of a change, with advice that fits the access list.
 pub(crate) fn change_failure(error: Error) -> Failure {
     match error {
-        Error::PlacementDown(_) | Error::NoPlacementGroup => Failure::from(error)
+        Error::PlacementDown(_) | Error::PlacementWithoutDate { .. } | Error::NoPlacementGroup => Failure::from(error)
             .hint("users keep their rights meanwhile, but `access token revoke` and `access cert revoke` still work"),
         error => error.into(),
     }

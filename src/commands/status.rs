@@ -142,9 +142,11 @@ fn erasure_line(Erasure { before, except }: Erasure) -> String {
 /// Prints an error for each data group that does not serve.
 fn report_outages(groups: &[SurveyedGroup], reports: &ProblemReports, format: Format) -> Exit {
     let mut exit = Exit::Done;
-    for (group, reason) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
-        let failure = Failure::unavailable(format!("{group} does not serve: {}", output::printable(&reason)));
-        exit = failure.hint(advice::RUNBOOK).report(format);
+    for (group, reason) in groups.iter().filter_map(|group| Some((group, reports.outage(group)?))) {
+        let failure = Failure::unavailable(format!("{} does not serve: {}", group.id, output::printable(&reason)));
+        // A group without a date has lost nothing, so it must not be recovered.
+        let hint = if group.lacks_date() { "synchronise its clocks with NTP" } else { advice::RUNBOOK };
+        exit = failure.hint(hint).report(format);
     }
     exit
 }

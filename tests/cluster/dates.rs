@@ -1,15 +1,18 @@
 //! Dates on real processes whose wall clocks are wrong.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use drachma::local::ports;
 use drachma_client::Status;
 use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{List, ListOf, ListedRows, PendingState, PlaceHold, PostedTransfer};
 use drachma_protocol::time::{Date, Span};
 
-use crate::support::{TIMEOUT, TestCluster, configuration, text, transfer};
+use crate::support::{TIMEOUT, TestCluster, command, configuration, text, transfer};
 
 const G1: GroupId = GroupId(1);
 const G2: GroupId = GroupId(2);
@@ -86,6 +89,13 @@ fn with_clocks(text: &str, clocks: &str) -> String {
     format!("{text}\n[chaos]\nallowed = true\n{clocks}")
 }
 
+/// The configuration of three nodes on free ports, because `up` would take the default ones.
+fn on_free_ports(groups: &[&[u16]]) -> String {
+    let needed = |base: u16| Some((base..base + 3).collect());
+    let base = ports::find(drachma::id::random().unwrap() as u64, needed).expect("free ports");
+    configuration(3, groups).replace("[cluster]\n", &format!("[cluster]\nbase_port = {base}\n"))
+}
+
 impl TestCluster {
     /// Restarts a cluster from [`TestCluster::up`] with another configuration.
     fn reconfigure(&self, text: &str) {
@@ -107,7 +117,7 @@ impl TestCluster {
 #[test]
 fn a_group_writes_nothing_before_its_clocks_first_agree_and_everything_afterwards() {
     // Only g2 has clocks that differ.
-    let shape = configuration(3, &[&[1], &[1, 2, 3]]);
+    let shape = on_free_ports(&[&[1], &[1, 2, 3]]);
     let cluster = TestCluster::up("no_date", &with_clocks(&shape, SKEW));
     let named = "g2 refuses writes, because its clocks have never agreed: n1 -3600.0 s, n2 +0.0 s, n3 +3600.0 s";
     cluster.scratch.assert_line(3, "cluster init", named);
@@ -117,6 +127,9 @@ fn a_group_writes_nothing_before_its_clocks_first_agree_and_everything_afterward
     });
     cluster.commit(1, 1, 2);
     cluster.run_cli(0, "balance 1001");
+    let status = cluster.scratch.run_line(3, "status");
+    assert!(!status.contains("recover.md") && !status.contains("placement reset"), "nothing is lost: {status}");
+    cluster.scratch.assert_line(3, "group member remove g2 n3 --even --timeout 1s", "group g0 refuses writes, because");
     let refused = [(2, 1001, 1002), (3, 1, 1001), (4, 1001, 1)];
     for (id, debit, credit) in refused {
         cluster.run_cli(3, &format!("transfer {debit} {credit} 1 --id {id}"));
@@ -132,6 +145,21 @@ fn a_group_writes_nothing_before_its_clocks_first_agree_and_everything_afterward
     cluster.reconfigure(&with_clocks(&shape, SKEW));
     cluster.commit(5, 1001, 1002);
     cluster.scratch.assert_line(0, "cluster init", "clocks disagree");
+}
+
+#[test]
+fn commands_name_the_clocks_of_an_added_group_that_they_wait_for() {
+    let shape = on_free_ports(&[&[1], &[1]]).replace("[placement]\n", "[placement]\nnodes = [\"n1\"]\n");
+    let cluster = TestCluster::up("added_without_date", &with_clocks(&shape, SKEW));
+    let named = "warning: g3 refuses writes, because its clocks have never agreed";
+    cluster.scratch.assert_line(0, "group add g3 n1,n2,n3 --empty", named);
+
+    let mut removal = command(&cluster.scratch.0, &["group", "remove", "g3"]).stderr(Stdio::piped()).spawn().unwrap();
+    let is_named =
+        BufReader::new(removal.stderr.take().unwrap()).lines().take(8).any(|line| line.unwrap().contains(named));
+    removal.kill().unwrap();
+    removal.wait().unwrap();
+    assert!(is_named);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub use drachma_protocol::message::access::AccessPage;
 pub use drachma_protocol::placement::access::{AccessList, AccessVersion};
 
 use crate::admin::RETRY_PAUSE;
+use crate::placement_client::unconfirmed;
 use crate::{Admin, Error};
 
 /// How long a change waits for nodes that do not respond at all.
@@ -156,7 +157,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
         let group = voters.group;
         let next = voters.nodes.get(turn % voters.nodes.len().max(1)).copied();
         let Some(node) = leader.take().or(next).filter(|_| Instant::now() < deadline) else {
-            return Err(if may_be_proposed { Error::PlacementUnconfirmed(group) } else { Error::PlacementDown(group) });
+            return Err(if may_be_proposed { unconfirmed(admin, group).await } else { Error::PlacementDown(group) });
         };
         let request = Request { group, call: call.clone() };
         match admin.client.request(node, &request, admin.timeout.min(SILENT_NODE_TIMEOUT)).await {

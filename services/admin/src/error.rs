@@ -141,6 +141,9 @@ pub enum Error {
     /// The placement group has lost its leader during an order.
     #[error("the placement group {0} has not confirmed the order")]
     PlacementUnconfirmed(GroupId),
+    /// The placement group takes no orders before its clocks have agreed once.
+    #[error("the placement group {group} {reason}")]
+    PlacementWithoutDate { group: GroupId, reason: String },
     /// A reset has closed the placement group, but has not bootstrapped its successor.
     #[error("the cluster has no placement group")]
     NoPlacementGroup,
@@ -300,6 +303,7 @@ impl Error {
             | Error::NoLeader(_)
             | Error::PlacementDown(_)
             | Error::PlacementUnconfirmed(_)
+            | Error::PlacementWithoutDate { .. }
             | Error::NoPlacementGroup
             | Error::NoMajority { .. }
             | Error::NodeSilent(..)

@@ -99,7 +99,9 @@ impl Health {
             Some(group) => self.outage(group)?,
             None => "the cluster has no placement group".to_owned(),
         };
-        let advice = if self.groups.iter().any(|group| self.reports.outage(group).is_some()) {
+        let advice = if self.placement.as_ref().is_some_and(SurveyedGroup::lacks_date) {
+            "changes of users, members and shards are refused until you synchronise its clocks"
+        } else if self.groups.iter().any(|group| self.reports.outage(group).is_some()) {
             "bring the data groups back first, then the placement group"
         } else {
             "requests are not affected. Start the nodes of the placement group; if they are lost for good, run \

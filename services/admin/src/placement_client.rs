@@ -1,5 +1,7 @@
 //! Requests to the leader of the placement group.
 
+use std::time::Duration;
+
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::CatalogCall;
@@ -8,6 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::RETRY_PAUSE;
 use crate::{Admin, Error};
+
+/// How long an order that has failed waits for the cause.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A placement group, and its last known leader.
 pub(crate) struct PlacementClient {
@@ -46,8 +51,17 @@ impl PlacementClient {
         match self.ask(admin, OperatorCall::Catalog(CatalogCall { order })).await {
             Ok(OperatorAnswer::Catalog(done)) => Ok(done.result),
             Ok(other) => Err(Error::unexpected(&other)),
-            Err(Error::PlacementDown(group)) => Err(Error::PlacementUnconfirmed(group)),
+            Err(Error::PlacementDown(group)) => Err(unconfirmed(admin, group).await),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// The error for an order that the placement group has not confirmed. It names the clocks if they are the cause.
+pub(crate) async fn unconfirmed(admin: &Admin, group: GroupId) -> Error {
+    let leader = admin.client.leader(group, admin.timeout.min(DIAGNOSIS_TIMEOUT)).await;
+    match leader.and_then(|(_, status)| status.lack_of_date()) {
+        Some(reason) => Error::PlacementWithoutDate { group, reason },
+        None => Error::PlacementUnconfirmed(group),
     }
 }

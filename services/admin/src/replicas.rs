@@ -88,6 +88,11 @@ impl SurveyedGroup {
         statuses.filter(|(_, status)| status.phase == LeaderPhase::Serving).max_by_key(|(_, status)| status.ballot)
     }
 
+    /// Whether it refuses writes, because its clocks have never agreed.
+    pub fn lacks_date(&self) -> bool {
+        self.leader().is_some_and(|(_, status)| status.lack_of_date().is_some())
+    }
+
     /// The most bytes that it takes on the disk of a replica that responds.
     pub fn disk_bytes(&self) -> Option<u64> {
         self.replicas.iter().filter_map(|replica| Some(replica.status.as_ref()?.history.disk_bytes)).max()

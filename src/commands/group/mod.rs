@@ -21,6 +21,7 @@ use crate::cli::globals::Globals;
 use crate::cli::members::{self, ChangeOptions};
 use crate::cli::moves::{self, MoveOptions, RateLimitArgs};
 use crate::cli::output::{self, Cell};
+use crate::cli::startup::date_warnings;
 use crate::cli::watch::{self, StatusLine};
 
 /// `drachma group`.
@@ -198,6 +199,11 @@ async fn add(context: &Context, group_nodes: &GroupNodesArgs, is_empty: bool, op
     };
     if is_balanced && exit == Exit::Done {
         output::remark("Nothing to move");
+    }
+    if exit == Exit::Done && !options.detach {
+        for warning in date_warnings(&context.client, &[group]).await {
+            output::remark(warning);
+        }
     }
     Ok(exit)
 }

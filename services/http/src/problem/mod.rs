@@ -234,7 +234,9 @@ impl From<Error> for Problem {
             }
             Error::Refused(refusal) => Problem::refused(refusal),
             Error::Unknown(Status::Unavailable) => kinds::UNAVAILABLE.because("a group has no quorum"),
-            Error::Unknown(_) => kinds::UNAVAILABLE.because("the cluster gave no final answer"),
+            Error::Unknown(_) => {
+                kinds::UNAVAILABLE.because("the cluster gave no final answer; `drachma cluster health` may show why")
+            }
         }
     }
 }
