@@ -36,7 +36,7 @@ pub struct AccessPage {
     pub serial: String,
     /// The certificates in use, if they were asked for and the node has TLS.
     #[serde(default)]
-    pub certificates: Option<CertificateReport>,
+    pub certificates: Option<Box<CertificateReport>>,
 }
 
 /// The CAs on which a node and its users depend. Each CA is given by its subject.

@@ -102,7 +102,7 @@ pub async fn certificate_reports(admin: &Admin) -> BTreeMap<NodeId, Option<Certi
     let call = OperatorCall::Access(AccessCall { with_text: false, with_certificates: true });
     for (node, answer) in admin.ask_nodes(admin.nodes(), call).await {
         if let OperatorAnswer::Access(page) = answer {
-            reports.insert(node, page.certificates);
+            reports.insert(node, page.certificates.map(|report| *report));
         }
     }
     reports

@@ -93,7 +93,7 @@ impl AccessControl {
         let answer = match &mut request.call {
             Call::Operator(OperatorCall::Access(call)) => {
                 let security = self.security.as_ref().filter(|_| call.with_certificates && grant.reads_access_list());
-                let certificates = security.map(|security| security.report());
+                let certificates = security.map(|security| Box::new(security.report()));
                 OperatorAnswer::Access(AccessPage { certificates, ..self.access_page(call.with_text, grant) })
             }
             Call::Operator(OperatorCall::SetAccess(call)) => {
