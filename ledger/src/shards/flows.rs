@@ -1,6 +1,7 @@
 //! Totals the money sent to and received from other groups.
 
 use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 
 use drachma_protocol::message::operator::LedgerTotals;
 use drachma_protocol::model::LEDGERS_LIMIT;
@@ -59,14 +60,17 @@ impl Shards {
         self.flows.len()
     }
 
-    /// The number of those that count towards a user's share. It examines all.
+    /// The number of those that count towards a user's share.
     pub(crate) fn ledger_count_of(&self, user: UserNumber) -> usize {
-        self.flows.values().filter(|flow| flow.by == user).count()
+        self.ledgers_by_user.used_by(user.owner())
     }
 
     /// As [`Shards::add_ledger`], and a new ledger counts towards a user's share.
     pub(crate) fn add_ledger_of(&mut self, ledger: u32, by: UserNumber) {
-        self.flows.entry(ledger).or_insert(Flow { by, ..Flow::default() });
+        if let Entry::Vacant(entry) = self.flows.entry(ledger) {
+            entry.insert(Flow { by, ..Flow::default() });
+            self.ledgers_by_user.add(by.owner(), 1);
+        }
     }
 
     /// Counts a ledger towards [`LEDGERS_LIMIT`], permanently.
@@ -88,6 +92,7 @@ impl Shards {
 
 /// Loads the next row of a snapshot.
 pub(crate) fn load(shards: &mut Shards, (ledger, flow): (u32, Flow)) -> Result<(), InvalidRow> {
+    shards.ledgers_by_user.add(flow.by.owner(), 1);
     match shards.flows.insert(ledger, flow) {
         None => Ok(()),
         Some(_) => Err("the flow of a ledger twice"),

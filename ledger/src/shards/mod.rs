@@ -156,6 +156,8 @@ pub(crate) struct Shards {
     due: BTreeSet<(Date, ShardId)>,
     /// Money sent and received, by ledger.
     flows: BTreeMap<u32, Flow>,
+    /// The number of those ledgers that each user has begun.
+    ledgers_by_user: UsageByUser<UserNumber>,
     versions: Versions,
     /// For the hash tables.
     seed: u64,
@@ -227,6 +229,7 @@ impl Shards {
             keys: GroupKeys::default(),
             due: BTreeSet::new(),
             flows: BTreeMap::new(),
+            ledgers_by_user: UsageByUser::default(),
             versions: Versions::since(since, parts),
             seed,
         }
@@ -291,6 +294,7 @@ impl Shards {
             keys: _,
             due: _,
             flows,
+            ledgers_by_user: _,
             versions: _,
             seed: _,
         } = self;
