@@ -25,7 +25,7 @@ const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A transaction that stays unknown after this many attempts is probably being refused, rather than slow.
 const REFUSED_ATTEMPTS: u32 = 3;
-/// How long such a call may overrun its deadline, to read the record of its name.
+/// How long such a call waits after its deadline: once for its turn, and once for the record of its name.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
@@ -97,7 +97,10 @@ impl<'a> Driver<'a> {
     /// The record of a transaction's name, if it has one. A full group keeps even a retry out of its log, but still
     /// serves reads.
     async fn earlier_record(&mut self, transaction: &Transaction) -> Option<RecordReply> {
-        self.conflict_permit = Some(self.books.conflicts.try_acquire().ok()?);
+        // The payments of a batch all get here at once, and take turns.
+        self.conflict_permit = None;
+        let permit = tokio::time::timeout(LAST_READ_TIMEOUT, self.books.conflicts.acquire()).await;
+        self.conflict_permit = Some(permit.ok()?.ok()?);
         let txn = self.books.txn(transaction.name()?);
         let mut replies = self.books.client.records(&[txn], Some(LAST_READ_TIMEOUT)).await.ok()?;
         replies.pop().filter(|reply| matches!(reply, RecordReply::Found(..)))
