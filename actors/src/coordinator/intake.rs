@@ -127,7 +127,7 @@ fn admit(
     if !transaction.is_allowed_by(by) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }
-    if !cx.shared.reserve.admit_attempt(&transaction, by, cx.now) {
+    if !cx.shared.reserve.admit(&transaction, by, cx.now) {
         return serving.requests.finish(item, &TransferResult::Retry.into(), cx.effects);
     }
     if !transaction.keeps_id(by) {

@@ -363,7 +363,7 @@ impl ServingCoordinator {
         }
         // Each attempt is logged anew.
         if let Some(transaction) = txn.action.transaction()
-            && !cx.shared.reserve.admit_attempt(transaction, &txn.by, cx.now)
+            && !cx.shared.reserve.admit(transaction, &txn.by, cx.now)
         {
             return self.finish(id, &TransferResult::Retry.into(), cx);
         }

@@ -308,7 +308,7 @@ fn admit_to_reserve(prepare: &Prepare, cx: &mut Context<'_>) -> bool {
     let Some(action) = prepare.action.decode() else { return false };
     match &action {
         Action::Transfer(_) => false,
-        Action::Transaction(transaction) => cx.shared.reserve.admit(transaction, &prepare.by, cx.now),
+        Action::Transaction(transaction) => cx.shared.reserve.admit_prepare(transaction, &prepare.by, cx.now),
         Action::Expire(_) => true,
     }
 }

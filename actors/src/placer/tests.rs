@@ -586,7 +586,7 @@ fn orders_are_refused_until_the_group_has_a_date() {
     let mut fixture = PlacerFixture::new();
     fixture.submit(ClusterEventKind::Move, vec![shard(0)]);
     for (pressure, is_refused) in [(Pressure::Exhausted, true), (Pressure::None, false)] {
-        let shortage = Shortage { pressure, share: 0 };
+        let shortage = Shortage { pressure, ..Shortage::default() };
         fixture.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Pressure(shortage)) });
         let response = fixture.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })).unwrap();
         assert_eq!(response == Response::refused(RefusalReason::Overloaded), is_refused, "{response:?}");

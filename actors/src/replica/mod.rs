@@ -349,6 +349,7 @@ impl Replica {
             return;
         }
 
+        let share = memory.reserve_share(common.disk);
         let ack = HeartbeatAck {
             ballot,
             round: heartbeat.round,
@@ -364,7 +365,8 @@ impl Replica {
             has_hole: repair.needs_peer(acceptor, executor, common),
             disk: common.disk.pressure(),
             copy: snapshots.copy_progress(),
-            reserve_share: memory.reserve_share(common.disk),
+            reserve_share: share.bytes,
+            reserve_refill: share.refill,
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
 

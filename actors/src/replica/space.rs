@@ -13,7 +13,7 @@ use drachma_protocol::message::paxos::Heartbeat;
 use drachma_protocol::time::{Span, Time};
 
 use super::common::Common;
-use crate::role::{FreeSpace, MemoryState, reserve};
+use crate::role::{FreeSpace, MemoryState, Share, reserve};
 
 /// After this many reports about memory without a new row, a group is idle: two seconds.
 const IDLE_REPORTS: u32 = 20;
@@ -35,8 +35,8 @@ impl MemoryWatch {
         self.last.is_some_and(|memory| memory.is_full)
     }
 
-    /// The bytes of the node's reserves that one user may spend.
-    pub(super) fn reserve_share(self, disk: FreeSpace) -> u64 {
+    /// A user's share of the node's reserves.
+    pub(super) fn reserve_share(self, disk: FreeSpace) -> Share {
         reserve::share_of_node(disk, self.last)
     }
 

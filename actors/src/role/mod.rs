@@ -37,7 +37,7 @@ pub use event::{Event, RoleSummary, Timer, Trace};
 pub use local::LocalMessage;
 pub use message::Message;
 pub use replies::ReplyQueue;
-pub use reserve::Shortage;
+pub use reserve::{Share, Shortage};
 
 use std::sync::Arc;
 

@@ -373,10 +373,12 @@ pub struct HeartbeatAck {
     pub copy: Option<CopyProgress>,
     /// The bytes of its node's reserve that one user may spend, while the node is short of memory or disk space.
     pub reserve_share: u64,
+    /// The bytes of that share that a user regains in a second.
+    pub reserve_refill: u64,
 }
 wire_struct!(HeartbeatAck {
     ballot, round, chosen, members, process_nonce, clock, digest, free_space, supported_format, snapshot_format;
-    is_memory_full, has_hole, disk, copy, reserve_share
+    is_memory_full, has_hole, disk, copy, reserve_share, reserve_refill
 });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.

@@ -231,6 +231,7 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 snapshot_format: FORMAT,
                 is_memory_full: round % 4 == 3,
                 reserve_share: round << 16,
+                reserve_refill: round,
                 has_hole: round % 5 == 4,
                 copy: None,
                 disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 7).saturating_sub(4) as usize],

@@ -517,7 +517,7 @@ mod tests {
             ClientWork::Cancel(TxnId::default(), None),
         ] {
             let mut commands = Commands::default();
-            commands.set_shortage(Shortage { pressure: Pressure::Full, share: 0 }, &mut effects());
+            commands.set_shortage(Shortage { pressure: Pressure::Full, ..Shortage::default() }, &mut effects());
             let mut slot = Slot(0);
             let mut logged_bytes = |user: &str| {
                 let pending = PendingCommand {
@@ -534,7 +534,7 @@ mod tests {
                 commands.next_entry(slot, Time(0), &mut effects()).map_or(0, |entry| to_vec(&entry).len())
             };
             let flood: usize = (0..400).map(|_| logged_bytes("greedy")).sum();
-            assert!((1..64 << 10).contains(&flood), "{flood}");
+            assert!((1..128 << 10).contains(&flood), "{flood}");
             assert_eq!(logged_bytes("greedy"), 0);
             assert!(logged_bytes("honest") > 0);
         }

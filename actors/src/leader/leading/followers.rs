@@ -22,7 +22,7 @@ use crate::leader::candidate::PromisedReplica;
 use crate::leader::common::Common;
 use crate::paxos::membership::Membership;
 use crate::paxos::peer_progress::AcceptedPosition;
-use crate::role::Shortage;
+use crate::role::{Share, Shortage};
 
 /// Minimum interval between sending the same entries to the same follower again.
 const RESEND_AFTER: Span = Span::from_millis(10);
@@ -68,7 +68,7 @@ struct FollowerHealth {
     free_space: u64,
     is_memory_full: bool,
     disk: Pressure,
-    reserve_share: u64,
+    share: Share,
     has_hole: bool,
     copy: Option<CopyProgress>,
 }
@@ -283,8 +283,10 @@ impl Followers {
         }
         let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
         let short = voters.chain(self.get(self.own)).filter(|voter| voter.pressure() == pressure);
-        let share = short.filter_map(|voter| voter.health).map(|health| health.reserve_share).min();
-        Shortage { pressure, share: share.unwrap_or(0) }
+        let reports = short.filter_map(|voter| voter.health);
+        let is_of_disk = reports.clone().any(|health| health.disk.is_full());
+        let share = reports.map(|health| health.share).reduce(Share::within).unwrap_or_default();
+        Shortage { pressure, is_of_disk, share }
     }
 
     /// The pressure on the leader's node, or on the voters without which the group has no quorum.
@@ -440,7 +442,7 @@ impl Followers {
                 free_space: ack.free_space,
                 is_memory_full: ack.is_memory_full,
                 disk: ack.disk,
-                reserve_share: ack.reserve_share,
+                share: Share { bytes: ack.reserve_share, refill: ack.reserve_refill },
                 has_hole: ack.has_hole,
                 copy: ack.copy,
             });

@@ -229,7 +229,8 @@ impl Leading {
     /// commands that they still propose wait for the date.
     fn update_pressure(&mut self, cx: &mut Context<'_>) {
         let lacks_date = self.replication.clock.lacks_date();
-        let for_date = Shortage { pressure: if lacks_date { Pressure::Exhausted } else { Pressure::None }, share: 0 };
+        let pressure = if lacks_date { Pressure::Exhausted } else { Pressure::None };
+        let for_date = Shortage { pressure, ..Shortage::default() };
         let for_space = self.replication.followers.shortage(self.commands.is_memory_low, cx.common);
         self.commands.set_shortage(if lacks_date { for_date } else { for_space }, cx.effects);
         // A lack of space does not stop the placer, because its orders are the cure.

@@ -29,7 +29,7 @@ impl Serving {
 
     /// Notifies the role that its group is out of memory.
     fn fill(&mut self) {
-        let shortage = Shortage { pressure: Pressure::Full, share: 0 };
+        let shortage = Shortage { pressure: Pressure::Full, ..Shortage::default() };
         self.step(Input::Message { from: self.0.me, message: Message::Local(LocalMessage::Pressure(shortage)) });
     }
 }
