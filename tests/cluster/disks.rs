@@ -261,7 +261,7 @@ fn a_full_disk_refuses_writes_serves_the_rest_and_needs_no_restart() {
 #[test]
 fn large_deletions_do_not_spend_the_reserve_of_a_full_disk() {
     use drachma_protocol::ids::{AccountId, TransferId};
-    use drachma_protocol::model::{Freeze, Key, Operation, Status, Transaction, Update};
+    use drachma_protocol::model::{Freeze, Key, Operation, Put, Status, Transaction, Update, Value};
 
     let mut cluster = start("large_deletions_do_not_spend", &[&["n1"]]);
     cluster.local.stop_all().unwrap();
@@ -276,6 +276,21 @@ fn large_deletions_do_not_spend_the_reserve_of_a_full_disk() {
         let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
         cluster.block_on(cluster.client.transact(&transaction, Some(deadline))).status == Status::Committed
     };
+    // Refused writes wait in the same client, and must not keep a deletion behind them.
+    let key = Key::new("k").unwrap();
+    let send = async |id, operation, deadline| {
+        let transaction = Transaction::new(TransferId(id), Vec::new(), vec![operation]);
+        cluster.client.transact(&transaction, Some(deadline)).await.status
+    };
+    let put = |id| send(id, Operation::Put(Put { key: key.clone(), value: Value::from(1) }), 10 * TIMEOUT);
+    cluster.block_on(async {
+        tokio::select! {
+            biased;
+            ended = async { tokio::join!(put(51), put(52), put(53), put(54)) } => panic!("{ended:?}"),
+            status = send(55, Operation::Delete(key.clone()), TIMEOUT) => assert_eq!(status, Status::Committed),
+        }
+    });
+
     // Each is charged 45 kB, so the least share, which a leader assumes without a measurement, would take two.
     let deletions = vec![Operation::Delete(Key::new(vec![b'k'; 1_000]).unwrap()); 20];
     assert!((1..=4).all(|id| commits(id, deletions.clone(), TIMEOUT)));

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::TransferResult;
+use drachma_protocol::model::{Transaction, TransferResult};
 use drachma_protocol::wire::codec::Encode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -57,6 +57,16 @@ pub(crate) struct Lane {
     pub(crate) home: GroupId,
     /// The other groups that the requests need, padded with `home`.
     others: [GroupId; 2],
+    work: Work,
+}
+
+/// A full group admits each of these on its own terms. A refused command occupies its lane until its deadline, so
+/// payments must not share one with captures, nor captures with freezes.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+enum Work {
+    New,
+    StoresNothing,
+    Freeze,
 }
 
 impl Lane {
@@ -69,7 +79,19 @@ impl Lane {
             *others.iter_mut().find(|other| [home, group].contains(other))? = group;
         }
         others.sort_unstable();
-        Some(Lane { home, others })
+        Some(Lane { home, others, work: Work::New })
+    }
+
+    /// The lane of the same groups for the kind of work that a transaction does.
+    pub(crate) fn for_work_of(self, transaction: &Transaction) -> Lane {
+        let work = if transaction.takes_memory() {
+            Work::New
+        } else if transaction.is_freeze() {
+            Work::Freeze
+        } else {
+            Work::StoresNothing
+        };
+        Lane { work, ..self }
     }
 
     /// Whether its requests need other groups than their home.

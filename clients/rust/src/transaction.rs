@@ -146,6 +146,7 @@ fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, RoutingCon
     let route = route(inner, transaction.subjects());
     let group = route.owner(transaction.subjects().next()?)?;
     let lane = Lane::of(group, transaction.subjects().filter_map(|subject| route.owner(subject)))?;
+    let lane = lane.for_work_of(transaction);
     (!lane.is_across() || (transaction.is_small() && lane.is_open(inner))).then_some((lane, route.routed))
 }
 

@@ -23,9 +23,7 @@ use crate::{Status, TransactionAnswer, single, transaction};
 const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 /// How long a denied call waits for the user's rights, to explain the denial.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A transaction that stays unknown after this many attempts is probably being refused, rather than slow.
-const REFUSED_ATTEMPTS: u32 = 3;
-/// How long such a call waits after its deadline: once for its turn, and once for the record of its name.
+/// How long a payment without an answer waits after its deadline: once for its turn, and once for the record of its name.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
@@ -54,12 +52,11 @@ impl<'a> Driver<'a> {
                 let recording = client.record_start(Invocation::Transact(transaction), Level::Linearizable);
                 let done = transaction::transact(&client.inner, transaction, until.0).await;
                 recording.end_transaction(&done);
-                let TransactionAnswer { status, replayed, decision, attempts, .. } = done;
+                let TransactionAnswer { status, replayed, decision, .. } = done;
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
                 }
                 if status == Status::Unknown
-                    && attempts >= REFUSED_ATTEMPTS
                     && let Some(record) = Box::pin(self.earlier_record(transaction)).await
                 {
                     return Ok(DriverResponse::Record(record));
