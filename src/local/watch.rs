@@ -128,7 +128,7 @@ impl LocalCluster {
 
     async fn replica_status(&mut self, node: NodeId, group: GroupId) -> Option<ReplicaStatus> {
         match self.call(node, group, OperatorCall::ReplicaStatus(NoArguments {})).await? {
-            OperatorAnswer::ReplicaStatus(status) => Some(status),
+            OperatorAnswer::ReplicaStatus(status) => Some(*status),
             _ => None,
         }
     }

@@ -347,7 +347,7 @@ impl TestCluster {
 
     pub(crate) fn replica(&self, node: NodeId, group: u16) -> ReplicaStatus {
         match self.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
-            OperatorAnswer::ReplicaStatus(status) => status,
+            OperatorAnswer::ReplicaStatus(status) => *status,
             other => panic!("{other:?}"),
         }
     }

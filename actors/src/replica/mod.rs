@@ -541,7 +541,9 @@ impl Replica {
 
     fn on_operator(&mut self, origin: Origin, call: OperatorCall, effects: &mut Effects) {
         let response = match call {
-            OperatorCall::ReplicaStatus(_) => Response::Operator(OperatorAnswer::ReplicaStatus(self.status())),
+            OperatorCall::ReplicaStatus(_) => {
+                Response::Operator(OperatorAnswer::ReplicaStatus(Box::new(self.status())))
+            }
             OperatorCall::Log(call) => {
                 return operator::show_log(origin, call, &mut self.log_reader, &self.acceptor, effects);
             }

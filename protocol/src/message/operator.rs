@@ -174,7 +174,7 @@ impl OperatorCall {
 #[derive(Clone, Debug, PartialEq)]
 pub enum OperatorAnswer {
     LeaderStatus(LeaderStatus),
-    ReplicaStatus(ReplicaStatus),
+    ReplicaStatus(Box<ReplicaStatus>),
     NodeStatus(NodeStatus),
     Accounts(AccountsPage),
     Posted(PostedPage),

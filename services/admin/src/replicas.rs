@@ -215,7 +215,7 @@ async fn fetch_statuses(admin: &Admin, groups: &mut [SurveyedGroup], targets: Ve
         let mut replicas = groups.iter_mut().filter(|group| group.id == *id).flat_map(|group| &mut group.replicas);
         let Some(replica) = replicas.find(|replica| replica.node == *node) else { continue };
         if let Ok(OperatorAnswer::ReplicaStatus(status)) = status {
-            replica.status = Some(status);
+            replica.status = Some(*status);
         }
         if let Ok(OperatorAnswer::LeaderStatus(status)) = leader {
             replica.leader = Some(status);

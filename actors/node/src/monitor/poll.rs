@@ -43,7 +43,7 @@ impl StatusPoll {
         let view = self.views.entry(group).or_default();
         match response {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) => view.leader = Some(status.clone()),
-            Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some(status.clone()),
+            Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some((**status).clone()),
             Response::Operator(OperatorAnswer::InDoubt(page)) => view.in_doubt = Some(page.clone()),
             Response::Operator(OperatorAnswer::Shards(page)) => view.shards.clone_from(&page.shards),
             Response::Operator(OperatorAnswer::Moves(page)) => {

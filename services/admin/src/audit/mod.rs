@@ -157,7 +157,7 @@ async fn check_problems(client: &Client, groups: &[GroupView], report: &mut Audi
         let mut leaders = Vec::new();
         for answer in replica_answers.into_iter().chain(leader_answers).flatten() {
             match answer {
-                OperatorAnswer::ReplicaStatus(status) => replicas.push(status),
+                OperatorAnswer::ReplicaStatus(status) => replicas.push(*status),
                 OperatorAnswer::LeaderStatus(status) => leaders.push(status),
                 _ => {}
             }

@@ -61,7 +61,7 @@ pub async fn resume(
 async fn status(admin: &Admin, node: NodeId, group: GroupId) -> Option<ReplicaStatus> {
     let call = OperatorCall::ReplicaStatus(NoArguments {});
     match admin.client.operator(node, group, call, admin.timeout.max(RESPONSE_TIMEOUT)).await {
-        Ok(OperatorAnswer::ReplicaStatus(status)) => Some(status),
+        Ok(OperatorAnswer::ReplicaStatus(status)) => Some(*status),
         _ => None,
     }
 }
