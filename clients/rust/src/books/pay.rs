@@ -57,6 +57,7 @@ impl<'a> Driver<'a> {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
                 }
                 if status == Status::Unknown
+                    && until.has_passed()
                     && let Some(record) = Box::pin(self.earlier_record(transaction)).await
                 {
                     return Ok(DriverResponse::Record(record));
