@@ -24,6 +24,7 @@ const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 /// How long a denied call waits for the user's rights, to explain the denial.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a payment without an answer waits after its deadline: once for its turn, and once for the record of its name.
+/// On a slower network the read fails, and the outcome stays unknown.
 const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
