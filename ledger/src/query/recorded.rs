@@ -69,7 +69,7 @@ pub(super) fn one(view: LedgerView<'_>, txn: TxnId, by: &Grant, row_budget: &mut
     };
     let record = IdRecord { is_imported, ..record };
     // A transaction under this id may have posted in another ledger. The id must not look free because of that, or a
-    // reversal would try it for ever.
+    // reversal would keep trying it.
     let without_transfer = IdRecord { transfer: None, ..record };
     let access = AccessCheck::single_group(view.state, by);
     [record, without_transfer].into_iter().find(|record| access.sees(record))

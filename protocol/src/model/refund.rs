@@ -7,7 +7,7 @@
 //!
 //! Any writer can compute those ids, and use them up. So the group with the id marks an outcome as a
 //! [reversal](super::IdRecord::is_reversal), and both clients and proofs pass over all other outcomes. That alone would
-//! let a writer stay ahead of a chargeback for ever. So only the first slots are *open* to every writer, as all were in
+//! let a writer stay ahead of a chargeback forever. So only the first slots are *open* to every writer, as all were in
 //! version 0.4.0. The *protected* slots follow them, whose ids the engine recognises, and denies to anything else.
 
 use sha2::{Digest, Sha256};

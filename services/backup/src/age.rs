@@ -2,7 +2,7 @@
 //!
 //! Each object records when, by its writer's clock, the backup had everything that all groups had acknowledged. The
 //! ledger's own dates cannot tell that: those of an idle group stand still, and after a wrong clock they lie ahead, and
-//! would look fresh long after the writer has died. They only stand in where no writer's time is usable, as in a backup
+//! would look fresh long after the writer has died. They are only used where no writer's time is usable, as in a backup
 //! of 0.4.0 or of a recovery.
 
 use std::time::Duration;

@@ -134,7 +134,7 @@ async fn open_old(url: &str, key: Option<&Path>) -> Result<Backup, Failure> {
 }
 
 async fn verify(backup: &Backup, old: Option<&Backup>, max_age: Option<MaxAge>, format: Format) -> Outcome {
-    // Verifying may take hours, in which the backup's writer goes on.
+    // Verification may take hours, during which the writer adds to the backup.
     let age = backup.age();
     let verified = with_interruptible_progress(backup.activity(), "verified", backup.verify_covering(old)).await?;
     let saved = backup.users().await?;

@@ -1,6 +1,6 @@
 //! Hands leaderships over once the node's certificate has expired.
 //!
-//! Its open links stay up, so it could lead for ever, but no client can connect to it any more.
+//! Its open links stay up, so it could keep leading, but clients can no longer connect to it.
 //!
 //! A node does not know its peers' current certificates. So it offers each leadership to the next voters in turn, and
 //! a successor with the same problem passes it on. The pauses grow, because all certificates may have expired, and

@@ -122,7 +122,7 @@ impl StoredClaims {
     }
 
     /// Whether a mark belongs to a branch of the log that an operator has given up by a dismissal. Its proofs stay
-    /// genuine for ever, and a backup may have many, so each of them could otherwise stop the group once more.
+    /// valid forever, and a backup may have many, so each of them could otherwise stop the group once more.
     fn is_loss_accepted(&self, mark: LogMark, ledger: &Ledger) -> bool {
         let mut lost = self.claims.all().iter().filter(|claim| !ledger.lineage().has(ledger.applied(), claim.mark));
         lost.any(|claim| {

@@ -51,7 +51,7 @@ pub(crate) fn check(
     if let Some(fact) = map.placement_group().filter(|fact| fact.voters.contains(&node)) {
         of_groups.extend(placement_reason(fact, view(fact)).map(|reason| format!("{} {reason}", fact.group)));
     }
-    // A node that serves a group goes on while it copies another, for which the present voters still stand in.
+    // A node that serves one group stays ready while it copies another, because that group still has its old voters.
     // Otherwise one rebalancing could take all nodes out of a load balancer for hours.
     if !groups.iter().any(|fact| fact.voters.contains(&node)) {
         let joined = map.open_groups().filter(|fact| fact.joining.contains(&node));
