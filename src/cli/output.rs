@@ -5,7 +5,9 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use drachma_formats::date;
@@ -15,6 +17,8 @@ use serde::Serialize;
 use comfy_table::{CellAlignment, TableStyle};
 pub use drachma_admin::{bytes, list};
 pub use drachma_formats::json::{Cell, Object, wide};
+
+use super::exit::Failure;
 
 /// The text for a key that does not exist, in tables.
 pub const ABSENT: &str = "(none)";
@@ -78,6 +82,54 @@ pub(crate) fn is_printable(character: char) -> bool {
         // Let `escape_debug` decide. It escapes a combining mark at the start of a string, so put a letter first.
         _ => ['a', character].into_iter().collect::<String>().escape_debug().nth(1) == Some(character),
     }
+}
+
+/// A measured figure with three significant digits: `0.0421`, `7.50`, `12,900`.
+pub fn significant(value: f64) -> String {
+    if value == 0.0 || !value.is_finite() {
+        return "0".to_owned();
+    }
+    // Rounding may add a digit, as from 999.7 to 1,000, so it comes first.
+    let rounded: f64 = format!("{:.2e}", value.abs()).parse().unwrap_or_default();
+    let sign = if value < 0.0 { "-" } else { "" };
+    if rounded >= 100.0 {
+        return format!("{sign}{}", grouped(rounded as u64));
+    }
+    let decimals = (2.0 - rounded.log10().floor()) as usize;
+    format!("{sign}{rounded:.decimals$}")
+}
+
+/// An exact count with commas between the thousands: `12,909`.
+pub fn grouped(count: u64) -> String {
+    if count < 1000 { count.to_string() } else { format!("{},{:03}", grouped(count / 1000), count % 1000) }
+}
+
+/// A latency with three significant digits and its unit: `0.532 ms`, `24.9 ms`, `8.01 s`.
+pub fn latency(micros: u64) -> String {
+    if micros < 999_500 {
+        format!("{} ms", significant(micros as f64 / 1e3))
+    } else {
+        format!("{} s", significant(micros as f64 / 1e6))
+    }
+}
+
+/// Checks that a report can be written to `path`, before the work that it reports on. It changes nothing.
+///
+/// # Errors
+/// If the file can be neither opened for writing nor created.
+pub fn check_writable(path: &Path) -> Result<(), Failure> {
+    let checked = match fs::metadata(path) {
+        // Opening a pipe would wait for its reader, and closing it would end that reader's input.
+        Ok(found) if !found.is_file() && !found.is_dir() => Ok(()),
+        Ok(_) => File::options().append(true).open(path).map(drop),
+        // A link to a file that does not exist yet.
+        Err(_) if path.is_symlink() => Ok(()),
+        Err(_) => File::create_new(path).and_then(|_| fs::remove_file(path)),
+    };
+    checked.map_err(|error| {
+        Failure::usage(format!("cannot write {}: {error}", path.display()))
+            .hint("name a file in a directory that exists, and that you may write to")
+    })
 }
 
 /// Formats a value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.
@@ -248,6 +300,25 @@ mod tests {
                 Cell::List(vec!["g1".into(), "g2".into()]),
             ],
         ]
+    }
+
+    #[test]
+    fn figures_have_three_significant_digits() {
+        let figures = [0.0, 0.04213, 0.9996, 7.5, 99.96, 842.4, 999.7, 12_909.09, 1_234_567.0, -2.345_6];
+        let shown = ["0", "0.0421", "1.00", "7.50", "100", "842", "1,000", "12,900", "1,230,000", "-2.35"];
+        assert_eq!(figures.map(significant), shown);
+        assert_eq!([532, 24_895, 999_499, 999_500].map(latency), ["0.532 ms", "24.9 ms", "999 ms", "1.00 s"]);
+        assert_eq!([7, 1_005, 12_000_909].map(grouped), ["7", "1,005", "12,000,909"]);
+    }
+
+    #[test]
+    fn checking_that_a_report_can_be_written_changes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old.html", "new.html"].map(|name| directory.path().join(name));
+        fs::write(&old, "an earlier report").unwrap();
+        assert!(check_writable(&old).is_ok() && check_writable(&new).is_ok());
+        assert_eq!((fs::read_to_string(&old).unwrap().as_str(), new.exists()), ("an earlier report", false));
+        assert!(check_writable(directory.path()).is_err() && check_writable(&new.join("below")).is_err());
     }
 
     #[test]
