@@ -276,9 +276,9 @@ static FOLDERS: LazyLock<BTreeMap<String, PathBuf>> = LazyLock::new(|| {
 });
 
 /// The packages below the program that know nothing of a terminal.
-const LIBRARIES: [&str; 13] = [
+const LIBRARIES: [&str; 14] = [
     "actors", "protocol", "formats", "framing", "tls", "ledger", "config", "payments", "admin", "backup", "http",
-    "trace", "workload",
+    "report", "trace", "workload",
 ];
 
 /// The top folders, from the tools down to the foundations.

@@ -6,9 +6,8 @@ import { h } from './dom.js';
 import { filters, hrefWith, period, periodFields, query, tabs, viewOf } from './filter.js';
 import { amount, day, decimal, duration, isZero, words, zone } from './format.js';
 import { FREEZES, description, paymentRows, paymentTable } from './payments.js';
-import {
-  accountLink, badge, card, download, empty, facts, figures, fromTo, heading, hrefs, listed, money, shown, signed, table, time, transactionLink,
-} from './ui.js';
+import { accountLink, download, hrefs, listed, shown, transactionLink } from './resources.js';
+import { badge, card, empty, facts, figures, fromTo, heading, money, signed, table, time } from './ui.js';
 
 const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds'], ['updates', 'Updates']];
 

@@ -4,7 +4,8 @@ import { LONG_WAIT, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { chart } from './chart.js';
 import { period } from './filter.js';
 import { amount, compact, date, day, decimal, startOf, units, zone } from './format.js';
-import { card, shown } from './ui.js';
+import { shown } from './resources.js';
+import { card } from './ui.js';
 
 /** Up to this many entries, the chart has a step for each. Beyond, it has the balances at `SAMPLES` moments. */
 const ENTRIES = 200;
@@ -65,7 +66,8 @@ export function balanceChart(ledger, name) {
       ...resource.data, title: 'Balance', note: !isStepped && `at ${SAMPLES + 1} moments`, series: [{ key: 'balance', label: ledger, tone: 'info' }],
       show: number => (Math.abs(number) < 1e15 ? compact(number) : number.toExponential(1)).replace('-', '−'), tell: amount, floor: 1,
       // The end of a period belongs to the next day.
-      times: [start, (start + end) / 2, end - 1].map(label), when: at => `${date(moment(at))} ${zone}`, idle: 'Zero throughout',
+      ticks: [start, (start + end) / 2, end - 1].map(at => ({ at, label: label(at) })),
+      showsLast: true, when: at => `${date(moment(at))} ${zone}`, idle: 'Zero throughout',
     });
   };
   return { resource, draw };

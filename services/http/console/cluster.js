@@ -3,7 +3,8 @@
 import { get, session } from './api.js';
 import { h, redraw } from './dom.js';
 import { ago, list, plural, unique } from './format.js';
-import { card, empty, failure, heading, loading } from './ui.js';
+import { failure, loading } from './resources.js';
+import { card, empty, heading } from './ui.js';
 
 /** The seconds of activity that nodes keep. */
 const HISTORY = 600;

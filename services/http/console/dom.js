@@ -89,12 +89,12 @@ function update(old, node) {
 let draw = () => {};
 let isDue = false;
 
-/** Sets the function that draws the whole console. */
+/** Sets the function that draws the whole page. */
 export function drawWith(drawer) {
   draw = drawer;
 }
 
-/** Draws the console again, once for all changes of this task. */
+/** Draws the page again, once for all changes of this task. */
 export function redraw() {
   if (isDue) return;
   isDue = true;

@@ -9,6 +9,9 @@ export const plural = (number, noun, nouns = `${noun}s`) => `${count(number)} ${
 export const compact = number =>
   number.toLocaleString('en-US', { notation: 'compact', maximumSignificantDigits: 3 }).replace('K', 'k');
 
+/** The same without an abbreviation: `12,400`. */
+export const rounded = number => number.toLocaleString('en-US', { maximumSignificantDigits: 3 });
+
 /** `-1234.50` becomes `−1,234.50`. */
 export const amount = text => text.replace(/\d+/, whole => whole.replace(/\B(?=(\d{3})+$)/g, ',')).replace('-', '−');
 

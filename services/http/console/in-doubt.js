@@ -3,7 +3,8 @@
 import { ageOf, clusterPage, mayBeCutOff, stuck, stuckText } from './cluster.js';
 import { h } from './dom.js';
 import { count, duration, list, plural, unique } from './format.js';
-import { accountLink, badge, banner, card, empty, fromTo, money, table, transactionLink } from './ui.js';
+import { accountLink, transactionLink } from './resources.js';
+import { badge, banner, card, empty, fromTo, money, table } from './ui.js';
 
 function summary(report) {
   const { total, silent } = report.in_doubt;

@@ -5,7 +5,8 @@ import { h } from './dom.js';
 import { filters, hrefWith, input, query, select, tabs, viewOf } from './filter.js';
 import { amount, count, isZero, words, zone } from './format.js';
 import { report } from './report.js';
-import { accountLink, badge, card, empty, figures, heading, hrefs, listed, money, shown, table, time } from './ui.js';
+import { accountLink, hrefs, listed, shown } from './resources.js';
+import { badge, card, empty, figures, heading, money, table, time } from './ui.js';
 
 const VIEWS = [['report', 'Chart of accounts'], ['accounts', 'Accounts'], ['trial-balance', 'Trial balance'], ['updates', 'Updates']];
 

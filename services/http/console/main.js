@@ -10,10 +10,11 @@ import { ledger, ledgers } from './ledger.js';
 import { finishMap } from './map.js';
 import { overview } from './overview.js';
 import { payments } from './payments.js';
+import { failure, loading } from './resources.js';
 import { search } from './search.js';
 import { shards } from './shards.js';
 import { transaction } from './transaction.js';
-import { card, empty, failure, heading, icon, iconButton, loading, prose, spoken } from './ui.js';
+import { card, empty, heading, icon, iconButton, prose, spoken, themeButton } from './ui.js';
 
 /**
  * Each page gets the parts of its path that are in brackets, and returns `{ title, draw, resources, zone }`. Only listed resources are
@@ -73,14 +74,6 @@ function navigation() {
     report && h('a.state', { href: '#/', class: tone }, h('strong', report.name), h('span', state)));
 }
 
-function toggleTheme() {
-  const system = matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light';
-  const wanted = (root.dataset.theme || system) === 'dark' ? 'light' : 'dark';
-  // Choosing the system's theme means following it again.
-  root.dataset.theme = wanted === system ? '' : wanted;
-  localStorage.setItem('theme', root.dataset.theme);
-}
-
 function liveButton() {
   const { isPaused, at } = cluster;
   const age = duration(Date.now() - at);
@@ -108,7 +101,7 @@ function topBar() {
     h('form.search', { role: 'search', onsubmit }, icon('search'), h('input', input), h('kbd', { 'aria-hidden': 'true' }, '/')),
     page.isLive && cluster.report && liveButton(),
     h('span.user', { title: session.user.permissions.join(', ') }, spoken('Signed in as '), session.user.user),
-    iconButton('theme', 'Switch between light and dark', toggleTheme),
+    themeButton(theme => localStorage.setItem('theme', theme)),
     iconButton('leave', 'Sign out', () => signOut()));
 }
 

@@ -60,7 +60,8 @@ function charts(points) {
   const start = end - seconds * 1000;
   const shared = {
     points: points.filter(it => it.at >= start), start, end, idle: `No writes in the last ${seconds / 60} minutes`,
-    times: [...[1000, 500].map(share => `${duration(seconds * share)} ago`), 'now'], when: at => `${new Date(at).toISOString().slice(11, 19)} UTC`,
+    ticks: [start, (start + end) / 2, end].map(at => ({ at, label: at === end ? 'now' : `${duration(end - at)} ago` })),
+    showsLast: true, when: at => `${new Date(at).toISOString().slice(11, 19)} UTC`,
   };
   const rates = [{ key: 'committed', label: 'Committed', tone: 'info' }, { key: 'rejected', label: 'Rejected', tone: 'warn' }];
   const latencies = [{ key: 'p99_us', label: 'p99', tone: 'violet' }, { key: 'p50_us', label: 'Median', tone: 'teal' }];

@@ -4,7 +4,8 @@ import { Pages, Resource, get, path, rowsOf, withQuery } from './api.js';
 import { h, redraw } from './dom.js';
 import { choose, filters, input, period, periodFields, query, select, tabs, viewOf } from './filter.js';
 import { day, decimal, isZero, plural, total, typedAmount, unique, units, words, zone } from './format.js';
-import { accountLink, badge, button, card, empty, fromTo, heading, listed, money, signed, table, time, transactionLink } from './ui.js';
+import { accountLink, listed, transactionLink } from './resources.js';
+import { badge, button, card, empty, fromTo, heading, money, signed, table, time } from './ui.js';
 
 const OUTCOMES = [['any', 'All'], ['committed', 'Committed'], ['rejected', 'Rejected']];
 const REASONS = {

@@ -4,7 +4,8 @@ import { PAGE, Resource, csv, get, path, withQuery } from './api.js';
 import { h, redraw } from './dom.js';
 import { days, filters, period, periodFields } from './filter.js';
 import { amount, count, isZero, plural, total } from './format.js';
-import { badge, button, card, download, empty, failure, figures, hrefs, icon, loading, money, prose, shown, table } from './ui.js';
+import { download, failure, hrefs, loading, shown } from './resources.js';
+import { badge, button, card, empty, figures, icon, money, prose, table } from './ui.js';
 
 /** Seconds. A report of an old period reads all later postings. */
 const WAIT = 120;

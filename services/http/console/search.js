@@ -5,7 +5,8 @@ import { cluster } from './cluster.js';
 import { h } from './dom.js';
 import { amount, count, date, typedAmount, unique } from './format.js';
 import { grossByLedger, paymentRows, paymentTable, textsOf, withStates } from './payments.js';
-import { card, empty, failure, heading, hrefs, icon, listed, loading, shown } from './ui.js';
+import { failure, hrefs, listed, loading, shown } from './resources.js';
+import { card, empty, heading, icon } from './ui.js';
 
 const NAME = /^~?[\w-][\w.:=@~-]*$/;
 const TRANSACTION_NAME = /^[\w+/~{(-][\w.:=@+/~{}()-]*$/;

@@ -5,7 +5,8 @@ import { ageOf, cluster, isStale } from './cluster.js';
 import { h } from './dom.js';
 import { amount, date, duration, isZero, list, total, words, zone } from './format.js';
 import { FREEZES, HOLD_TONES, amounts, description, gross, paidLegs, reason, state, status, withEffect } from './payments.js';
-import { accountLink, badge, banner, card, facts, figures, fromTo, heading, hrefs, money, shown, table, time, transactionLink } from './ui.js';
+import { accountLink, hrefs, shown, transactionLink } from './resources.js';
+import { badge, banner, card, facts, figures, fromTo, heading, money, table, time } from './ui.js';
 
 const KINDS = { posted: 'Transfer', held: 'Hold', captured: 'Capture', released: 'Release', reversed: 'Refund' };
 /** The timeline reads this many related transactions. */

@@ -1,6 +1,5 @@
-// The parts that pages share: icons, cards, tables, and the states of data. A tone is `good`, `info`, `warn`, `bad` or `plain`.
+// The parts that the console and the reports share: icons, cards and tables. A tone is `good`, `info`, `warn`, `bad` or `plain`.
 
-import { PAGE, isTransient, path, withQuery } from './api.js';
 import { h, redraw, svg } from './dom.js';
 import * as format from './format.js';
 
@@ -44,23 +43,22 @@ export const button = (name, label, onclick, attributes = {}) =>
 export const iconButton = (name, label, onclick) =>
   h('button.icon-button', { type: 'button', onclick, 'aria-label': label, title: label }, icon(name));
 
+/** Switches between light and dark, and passes the root's new `data-theme` to `remember`. */
+export const themeButton = (remember = () => {}) => iconButton('theme', 'Switch between light and dark', () => {
+  const { dataset } = document.documentElement;
+  const system = matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light';
+  const wanted = (dataset.theme || system) === 'dark' ? 'light' : 'dark';
+  // Choosing the system's theme means following it again.
+  dataset.theme = wanted === system ? '' : wanted;
+  remember(dataset.theme);
+});
+
 /** Buttons of which one is pressed. `options` has pairs of value and label. */
 export function choice(label, options, chosen, choose) {
   const option = ([value, text]) =>
     h('button', { type: 'button', 'aria-pressed': String(value === chosen), onclick: () => (choose(value), redraw()) }, text);
   return h('.choice', { role: 'group', 'aria-label': label }, options.map(option));
 }
-
-export const hrefs = {
-  ledger: (ledger, query = {}) => withQuery(path`#/ledgers/${ledger}`, query),
-  account: (ledger, name, query = {}) => withQuery(path`#/ledgers/${ledger}/accounts/${name}`, query),
-  payments: query => withQuery('#/transactions', query),
-  transaction: id => path`#/transactions/${id}`,
-};
-
-export const accountLink = (ledger, name) => h('a.name', { href: hrefs.account(ledger, name) }, name);
-
-export const transactionLink = id => (id ? h('a.name', { href: hrefs.transaction(id) }, id) : none());
 
 export const time = text => h('time', { datetime: text, title: text }, format.date(text));
 
@@ -149,78 +147,3 @@ export function table(columns, rows, { tone = () => {}, key = () => {}, total, k
 /** `name` is an icon's. It must not become a class: `search` and `shards` are classes of other parts. */
 export const empty = (name, title, detail) =>
   h('.empty', { class: name === 'warn' && 'warn' }, h('span.emblem', icon(name)), h('p.headline', title), detail && h('p.detail', prose(detail)));
-
-export const loading = () => h('.loading', { role: 'status' }, spoken('Loading'), h('i'), h('i'), h('i'));
-
-export function failure(problem, more = '') {
-  const tone = isTransient(problem) ? 'warn' : 'bad';
-  return h('.notice', { class: tone, role: 'alert', 'data-key': 'failure' },
-    icon(tone), h('p', h('strong', `${problem.title ?? 'The console has failed'}. `), prose(problem.detail ?? problem.message ?? ''), more));
-}
-
-/** Shows a resource with `view`; or that it is loading, has failed, or is old because a refresh has failed. */
-export function shown(resource, view) {
-  const { data, problem } = resource;
-  if (!data && !problem) return loading();
-  const next = resource.isCostly ? ' Refresh to try again.' : ' Trying again.';
-  return [problem && failure(problem, isTransient(problem) ? next : ''), data && view(data)];
-}
-
-/** Buttons that turn the pages of a list. They stay while a page loads, so that they keep the focus. */
-function pager(pages) {
-  const { starts, data: { data, next, searched_to } = {} } = pages;
-  if (!next && starts.length === 0) return undefined;
-  const before = starts.at(-1)?.before ?? 0;
-  const turn = (name, label, to) => button(name, label, ({ currentTarget }) => {
-    if (!to) return;
-    const card = currentTarget.closest('.card');
-    if (card.getBoundingClientRect().top < 0) card.scrollIntoView();
-    pages.turnTo(to);
-  }, { 'aria-disabled': String(!to), class: name });
-  const isSearching = next && searched_to && data.length < PAGE;
-  // A page without rows is not worth returning to.
-  const earlier = data?.length === 0 && starts.length > 0 ? starts.slice(0, -1) : starts;
-  return h('footer.pager', { 'data-key': 'pager' },
-    h('span.muted', { role: 'status' },
-      data?.length > 0 && `Rows ${format.count(before + 1)} to ${format.count(before + data.length)}. `,
-      isSearching && `Searched back to ${format.date(searched_to)} ${format.zone}.`),
-    h('.tools',
-      starts.length > 1 && turn(null, 'First', []),
-      h('span', { 'data-key': 'turn' },
-        turn('back', 'Previous', starts.length > 0 && starts.slice(0, -1)),
-        turn('forward', isSearching ? 'Search further' : 'Next', next && [...earlier, { cursor: next, before: before + data.length }]))));
-}
-
-/** Shows one of `Pages` with `view`, or `nothing` if the whole list is empty. */
-export function listed(pages, view, nothing) {
-  const without = next => {
-    if (next) return empty('search', 'Nothing yet', 'The search has not reached the end of the list.');
-    return pages.starts.at(-1)?.before > 0 ? empty('ledger', 'No more rows') : nothing;
-  };
-  // An expired cursor never works again.
-  const again = pages.problem?.status === 410 && h('footer', button('refresh', 'Begin again', () => pages.turnTo([])));
-  return [shown(pages, ({ data, next }) => (data.length > 0 ? view(data) : without(next))), again || pager(pages)];
-}
-
-/** A button that saves what `read` returns as a file, and the problem that has prevented it. */
-export function download(read) {
-  const state = {};
-  const save = async name => {
-    if (state.isBusy) return;
-    Object.assign(state, { isBusy: true, problem: undefined });
-    redraw();
-    try {
-      const href = URL.createObjectURL(await read());
-      h('a', { href, download: name }).click();
-      setTimeout(() => URL.revokeObjectURL(href), 60_000);
-    } catch (problem) {
-      state.problem = problem;
-    }
-    state.isBusy = false;
-    redraw();
-  };
-  return {
-    button: name => button('download', state.isBusy ? 'Downloading…' : 'CSV', () => save(name)),
-    failure: () => state.problem && failure(state.problem, ' Nothing was downloaded.'),
-  };
-}
