@@ -314,6 +314,7 @@ mod tests {
             supported_format: 1,
             memory,
             erasure: None,
+            is_debug_build: false,
         }
     }
 

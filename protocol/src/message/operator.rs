@@ -497,6 +497,9 @@ pub struct NodeStatus {
     /// How far it has erased; `None` without `key_change_seconds`, and in its first seconds.
     #[serde(default)]
     pub erasure: Option<Box<ErasureStatus>>,
+    /// Whether its program is a debug build, which is several times slower.
+    #[serde(default)]
+    pub is_debug_build: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

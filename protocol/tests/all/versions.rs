@@ -41,6 +41,7 @@ struct NewerNodeStatus {
     supported_format: u8,
     memory: Box<drachma_protocol::message::memory::MemoryStatus>,
     erasure: Option<Box<drachma_protocol::message::erasure::ErasureStatus>>,
+    is_debug_build: bool,
     #[serde(default)]
     zone: Option<String>,
     #[serde(default)]
@@ -105,12 +106,23 @@ fn node_status() -> NodeStatus {
         supported_format: 1,
         memory: Box::default(),
         erasure: None,
+        is_debug_build: true,
     }
 }
 
 fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) -> NewerNodeStatus {
-    let NodeStatus { node, process, uptime, actors, counters, version, supported_format, memory, erasure } =
-        node_status();
+    let NodeStatus {
+        node,
+        process,
+        uptime,
+        actors,
+        counters,
+        version,
+        supported_format,
+        memory,
+        erasure,
+        is_debug_build,
+    } = node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
     NewerNodeStatus {
@@ -123,6 +135,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         supported_format,
         memory,
         erasure,
+        is_debug_build,
         zone: zone.map(str::to_owned),
         load,
     }

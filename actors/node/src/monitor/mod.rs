@@ -111,6 +111,7 @@ impl Monitor {
             supported_format: self.supported_format,
             memory: memory.status().into(),
             erasure: self.erasure.clone().map(Box::new),
+            is_debug_build: cfg!(debug_assertions),
         }
     }
 
