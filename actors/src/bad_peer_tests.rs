@@ -22,7 +22,7 @@ use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::wire::codec::to_vec;
 
 use crate::coordinator::Coordinator;
-use crate::leader::{Leader, LeaderConfig};
+use crate::leader::{Leader, LeaderConfig, PipelineLimits};
 use crate::participant::Participant;
 use crate::paxos::testing::lone_config;
 use crate::replica::{Replica, ReplicaConfig};
@@ -179,6 +179,7 @@ fn leader(promise: Ballot) -> Leader {
         seed: 7,
         supported_format: FORMAT,
         initial_format: FORMAT,
+        pipeline: PipelineLimits::default(),
         first_members: None,
     })
 }

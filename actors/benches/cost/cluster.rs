@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use drachma_actors::coordinator::Coordinator;
-use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::leader::{Leader, LeaderConfig, PipelineLimits};
 use drachma_actors::mover::Mover;
 use drachma_actors::participant::Participant;
 use drachma_actors::replica::{Replica, ReplicaConfig};
@@ -85,6 +85,7 @@ impl Cluster {
                     seed,
                     supported_format: FORMAT,
                     initial_format: FORMAT,
+                    pipeline: PipelineLimits::default(),
                     first_members: None,
                 };
                 let mut add = |role, machine| roles.insert(Address { node, group: *group, role }, machine);

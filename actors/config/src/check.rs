@@ -5,6 +5,7 @@ use std::ops::{Range, RangeInclusive};
 use std::str::FromStr;
 use std::time::Duration;
 
+use drachma_actors::leader::PipelineLimits;
 use drachma_formats::text_file::position;
 use drachma_formats::units;
 use drachma_ledger::LedgerLimits;
@@ -154,6 +155,8 @@ pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsEr
         chaos: raw.chaos.allowed.unwrap_or(false),
         clocks,
         small_tables: small_tables(source, &raw.chaos)?,
+        pipeline: pipeline(source, &raw.chaos)?,
+        link_delay: link_delay(source, &raw.chaos)?,
         warnings,
     };
     let metrics = metrics(source, &raw.metrics, &settings)?;
@@ -178,11 +181,40 @@ fn clocks(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<Vec<(NodeId, 
 
 fn small_tables(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<bool, SettingsError> {
     match chaos.small_tables.as_ref().filter(|setting| *setting.get_ref()) {
-        Some(setting) if chaos.allowed != Some(true) => {
-            Err(source.error(setting.span(), "small tables are for tests, and need `allowed = true` in [chaos]"))
-        }
-        set => Ok(set.is_some()),
+        Some(setting) => require_chaos(source, chaos, "small_tables = true", setting.span()).map(|()| true),
+        None => Ok(false),
     }
+}
+
+fn pipeline(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<PipelineLimits, SettingsError> {
+    let limit = |name: &str, switch: &Value<bool>, default: usize| match switch {
+        Some(switch) if !switch.get_ref() => require_chaos(source, chaos, name, switch.span()).map(|()| 1),
+        _ => Ok(default),
+    };
+    let default = PipelineLimits::default();
+    Ok(PipelineLimits {
+        entry_commands: limit("batching = false", &chaos.batching, default.entry_commands)?,
+        window_slots: limit("pipelining = false", &chaos.pipelining, default.window_slots)?,
+    })
+}
+
+fn link_delay(source: &ConfigSource<'_>, chaos: &raw::Chaos) -> Result<Span, SettingsError> {
+    if let Some(delay) = &chaos.link_delay {
+        require_chaos(source, chaos, "link_delay", delay.span())?;
+    }
+    source.span("link_delay", &chaos.link_delay, Duration::ZERO, Duration::ZERO..=Duration::from_secs(1))
+}
+
+fn require_chaos(
+    source: &ConfigSource<'_>,
+    chaos: &raw::Chaos,
+    setting: &str,
+    at: Range<usize>,
+) -> Result<(), SettingsError> {
+    if chaos.allowed == Some(true) {
+        return Ok(());
+    }
+    Err(source.error(at, format!("`{setting}` is for tests and measurements, and needs `allowed = true` in [chaos]")))
 }
 
 fn name(source: &ConfigSource<'_>, cluster: &raw::Cluster) -> Result<String, SettingsError> {

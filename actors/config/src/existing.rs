@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use drachma_actors::leader::PipelineLimits;
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::time::Span;
 
 use super::address::{is_loopback, split};
 use super::http::Http;
@@ -182,8 +184,17 @@ impl Settings {
         let metrics = other.metrics.clone().filter(|(host, _)| is_anywhere(host));
         let is_portable = other.http.address.as_deref().is_some_and(|address| is_anywhere(split(address).0));
         let http = if is_portable && !other.has_https() { other.http.clone() } else { Http::default() };
-        let own =
-            Settings { data_dir: "data".into(), listen, metrics, http, chaos: false, clocks: Vec::new(), ..other };
+        let own = Settings {
+            data_dir: "data".into(),
+            listen,
+            metrics,
+            http,
+            chaos: false,
+            clocks: Vec::new(),
+            pipeline: PipelineLimits::default(),
+            link_delay: Span(0),
+            ..other
+        };
         Ok(own.with_tls_dir(None).without_addresses())
     }
 

@@ -25,12 +25,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use drachma_actors::leader::PipelineLimits;
 use drachma_formats::text_file::{self, TextError};
 use drachma_ledger::collections::table::PARTS;
 use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::time::Span;
 
 /// The built-in sample: three groups of three replicas on nine local nodes, where any account can be created.
 pub const SAMPLE: &str = include_str!("../../../cluster.toml");
@@ -170,6 +172,8 @@ pub struct Settings {
     clocks: Vec<(NodeId, i64)>,
     // See `NodeConfig::table_parts`.
     small_tables: bool,
+    pipeline: PipelineLimits,
+    link_delay: Span,
     warnings: Vec<String>,
 }
 
@@ -379,6 +383,8 @@ impl Settings {
             faults: self.chaos,
             clock_ahead: self.clocks.iter().find(|(id, _)| *id == node).map_or(0, |(_, ahead)| *ahead),
             table_parts: self.table_parts(),
+            pipeline: self.pipeline,
+            link_delay: self.link_delay,
         })
     }
 

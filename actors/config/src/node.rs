@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use drachma_actors::leader::PipelineLimits;
 use drachma_ledger::Genesis;
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::GroupFact;
@@ -53,6 +54,10 @@ pub struct NodeConfig {
     /// The number of parts of a ledger's tables, which sets the size of its history files. Only tests change it, to get
     /// such files after 64 rows instead of 65,536.
     pub table_parts: usize,
+    /// The limits of batching and pipelining while this node leads a group.
+    pub pipeline: PipelineLimits,
+    /// An artificial delay of every frame to another node, for measurements. It applies only with `faults`.
+    pub link_delay: Span,
 }
 
 impl NodeConfig {

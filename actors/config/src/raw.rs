@@ -181,4 +181,7 @@ pub(super) struct Chaos {
     #[serde(default)]
     pub(super) clocks: BTreeMap<Spanned<String>, Spanned<String>>,
     pub(super) small_tables: Value<bool>,
+    pub(super) batching: Value<bool>,
+    pub(super) pipelining: Value<bool>,
+    pub(super) link_delay: Value<String>,
 }

@@ -204,6 +204,15 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
         if settings.small_tables {
             writeln!(out, "small_tables = true")?;
         }
+        if settings.pipeline.entry_commands == 1 {
+            writeln!(out, "batching = false")?;
+        }
+        if settings.pipeline.window_slots == 1 {
+            writeln!(out, "pipelining = false")?;
+        }
+        if settings.link_delay > Span(0) {
+            writeln!(out, "link_delay = \"{}\"", units::show_span(settings.link_delay))?;
+        }
         for (node, ahead) in &settings.clocks {
             let sign = if *ahead < 0 { "-" } else { "" };
             let span = Span(ahead.unsigned_abs());

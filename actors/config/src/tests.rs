@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use drachma_actors::leader::PipelineLimits;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::time::Span;
 
@@ -329,6 +330,29 @@ fn small_tables_are_only_for_tests() {
     assert!(small("[chaos]\nsmall_tables = true\n").unwrap_err().message.contains("`allowed = true`"));
     let written = small("[chaos]\nallowed = true\nsmall_tables = true\n").unwrap().to_toml();
     assert_eq!(parts(&Settings::parse(&written, "written").unwrap()), 1);
+}
+
+#[test]
+fn the_switches_for_measurements_need_chaos_and_are_written_only_if_set() {
+    let default = PipelineLimits::default();
+    for (line, pipeline, link_delay) in [
+        ("batching = false", PipelineLimits { entry_commands: 1, ..default }, Span(0)),
+        ("pipelining = false", PipelineLimits { window_slots: 1, ..default }, Span(0)),
+        ("link_delay = \"5ms\"", default, Span::from_millis(5)),
+    ] {
+        assert!(small(&format!("[chaos]\n{line}\n")).unwrap_err().message.contains("`allowed = true`"), "{line}");
+        let written = small(&format!("[chaos]\nallowed = true\n{line}\n")).unwrap().to_toml();
+        assert!(written.contains(&format!("[chaos]\nallowed = true\n{line}\n")), "{written}");
+        let config = |settings: Settings| settings.node_config(NodeId(1), "data/n1".into()).unwrap();
+        let own = config(Settings::parse(&written, "written").unwrap());
+        assert_eq!((own.pipeline, own.link_delay), (pipeline, link_delay));
+        let joined = config(Settings::adopted(&written, "written").unwrap());
+        assert_eq!((joined.pipeline, joined.link_delay), (default, Span(0)));
+    }
+    let plain = small("[chaos]\nallowed = true\nbatching = true\npipelining = true\n").unwrap().to_toml();
+    assert!(["batching", "pipelining", "link_delay"].iter().all(|key| !plain.contains(key)), "{plain}");
+    let too_long = small("[chaos]\nallowed = true\nlink_delay = \"2s\"\n").unwrap_err();
+    assert!(too_long.message.ends_with("to 1s, got 2s"), "{too_long}");
 }
 
 /// Data directories keep this text, so it must always be read with the same meaning.

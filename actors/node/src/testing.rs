@@ -231,6 +231,8 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         faults: false,
         clock_ahead: 0,
         table_parts: drachma_ledger::collections::table::PARTS,
+        pipeline: drachma_actors::leader::PipelineLimits::default(),
+        link_delay: Span(0),
     }
 }
 

@@ -294,7 +294,7 @@ mod tests {
     use drachma_protocol::model::{Member, Members};
 
     use super::*;
-    use crate::leader::{Leader, LeaderConfig};
+    use crate::leader::{Leader, LeaderConfig, PipelineLimits};
 
     const SECOND: u64 = 1_000_000;
     const HOUR: u64 = 3_600 * SECOND;
@@ -317,6 +317,7 @@ mod tests {
             seed: 1,
             supported_format: FORMAT,
             initial_format: FORMAT,
+            pipeline: PipelineLimits::default(),
             first_members: None,
         })
         .common;

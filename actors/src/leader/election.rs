@@ -198,7 +198,7 @@ mod tests {
     use drachma_protocol::model::{Member, Members};
     use drachma_protocol::time::{Span, Time};
 
-    use crate::leader::{Leader, LeaderConfig};
+    use crate::leader::{Leader, LeaderConfig, PipelineLimits};
     use crate::role::local::{HeartbeatSeen, LocalMessage, MembersApplied};
     use crate::role::{Effect, Effects, Input, Message, Role};
 
@@ -221,6 +221,7 @@ mod tests {
             seed: 1,
             supported_format: FORMAT,
             initial_format: FORMAT,
+            pipeline: PipelineLimits::default(),
             first_members: None,
         })
     }

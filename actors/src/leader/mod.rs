@@ -74,6 +74,7 @@ pub struct LeaderConfig {
     pub supported_format: u8,
     /// The format version at which the group begins, if this node proposes its first entry.
     pub initial_format: u8,
+    pub pipeline: PipelineLimits,
     /// Seed for the random spread of election timeouts.
     pub seed: u64,
 }
@@ -83,6 +84,23 @@ impl LeaderConfig {
     /// ends before another replica may campaign.
     pub fn restart_wait(leader_timeout: Span) -> Span {
         Span(leader_timeout.0 - leader_timeout.0 / 8)
+    }
+}
+
+/// The limits of batching and of pipelined accepts. Only measurements change them; each must be at least 1. Neither
+/// affects safety, so the nodes of a group need not agree on them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct PipelineLimits {
+    /// Maximum number of commands in an entry. 1 turns batching off.
+    pub entry_commands: usize,
+    /// Maximum number of entries that are proposed but not chosen. 1 turns pipelining off.
+    pub window_slots: usize,
+}
+
+impl Default for PipelineLimits {
+    fn default() -> PipelineLimits {
+        // Only its size in bytes limits an entry.
+        PipelineLimits { entry_commands: usize::MAX, window_slots: 8 }
     }
 }
 

@@ -197,6 +197,8 @@ mod limit_tests;
 pub(crate) mod membership;
 pub(crate) mod peer_progress;
 #[cfg(test)]
+mod pipeline_tests;
+#[cfg(test)]
 mod standing_tests;
 #[cfg(test)]
 pub(crate) mod testing;

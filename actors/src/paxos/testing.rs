@@ -18,7 +18,7 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Capacity, Command};
-use drachma_protocol::message::operator::{LeaderPhase, ReplicaStatus};
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Grant, Member};
 use drachma_protocol::placement::cluster::GroupFact;
@@ -27,7 +27,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Span, Time};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
-use crate::leader::{Leader, LeaderConfig};
+use crate::leader::{Leader, LeaderConfig, PipelineLimits};
 use crate::replica::{Replica, ReplicaConfig};
 use crate::role::local::ApplyProgress;
 use crate::role::{Effect, Input, LocalMessage, Message, Role, Trace};
@@ -75,6 +75,7 @@ pub(crate) struct TestGroup {
     trace: Vec<String>,
     quiet: bool,
     snapshot_every: u64,
+    pipeline: PipelineLimits,
     // Whether to damage the next piece of a snapshot.
     damage: bool,
     // Maximum size of the entries sent in one step.
@@ -139,6 +140,7 @@ impl TestGroup {
             trace: Vec::new(),
             quiet: false,
             snapshot_every: u64::MAX,
+            pipeline: PipelineLimits::default(),
             damage: false,
             most_proposed: 0,
         };
@@ -166,7 +168,8 @@ impl TestGroup {
         let starts = self.nodes.get(&node).map_or(0, |old| old.disk.starts + 50);
         let incarnation = Incarnation::new(u128::from(node.0) + 100 * u128::from(starts), is_witness).0;
         let mut disk = Disk { incarnation, starts, ..Disk::default() };
-        let (leader, replica) = boot(node, &self.founders, self.first_members.clone(), &mut disk, self.snapshot_every);
+        let (leader, replica) =
+            boot(node, &self.founders, self.first_members.clone(), &mut disk, self.snapshot_every, self.pipeline);
         self.nodes.insert(
             node,
             Node { leader, replica, up: true, boot: self.now, wrong: 0, disk, replaced: Disk::default() },
@@ -299,6 +302,11 @@ impl TestGroup {
     /// The phase of the node's leader role.
     pub(crate) fn phase(&self, node: NodeId) -> LeaderPhase {
         self.nodes[&node].leader.status().phase
+    }
+
+    /// What the node's leader role reports to operators.
+    pub(super) fn leader_status(&self, node: NodeId) -> LeaderStatus {
+        self.nodes[&node].leader.status()
     }
 
     /// What the node's replica reports to operators.
@@ -514,8 +522,9 @@ impl TestGroup {
         let first_members = self.first_members.clone();
         let now = self.now;
         let snapshot_every = self.snapshot_every;
+        let pipeline = self.pipeline;
         let node = self.node(id);
-        (node.leader, node.replica) = boot(id, &founders, first_members, &mut node.disk, snapshot_every);
+        (node.leader, node.replica) = boot(id, &founders, first_members, &mut node.disk, snapshot_every, pipeline);
         node.up = true;
         node.boot = now;
         self.step(id, RoleKind::Replica, Input::Turn);
@@ -524,6 +533,16 @@ impl TestGroup {
     /// Restarts all nodes, which take a snapshot after this many bytes of entries from then on.
     fn set_snapshots(&mut self, every: u64) {
         self.snapshot_every = every;
+        self.restart_all();
+    }
+
+    /// Restarts all nodes with these limits.
+    pub(super) fn set_pipeline(&mut self, pipeline: PipelineLimits) {
+        self.pipeline = pipeline;
+        self.restart_all();
+    }
+
+    fn restart_all(&mut self) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
             self.start(node);
@@ -588,6 +607,7 @@ fn boot(
     first_members: Option<Vec<Member>>,
     disk: &mut Disk,
     snapshot_every: u64,
+    pipeline: PipelineLimits,
 ) -> (Leader, Replica) {
     disk.snapshot = None;
     let (recovered, _) = disk.recover();
@@ -625,6 +645,7 @@ fn boot(
         capacity: Capacity::default(),
         supported_format,
         initial_format: FORMAT,
+        pipeline,
         first_members,
         seed,
     };

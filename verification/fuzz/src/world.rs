@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use drachma_actors::coordinator::Coordinator;
-use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::leader::{Leader, LeaderConfig, PipelineLimits};
 use drachma_actors::mover::Mover;
 use drachma_actors::participant::Participant;
 use drachma_actors::replica::{Replica, ReplicaConfig};
@@ -230,6 +230,7 @@ fn roles(
         seed,
         supported_format: FORMAT,
         initial_format: FORMAT,
+        pipeline: PipelineLimits::default(),
         first_members: None,
     });
     let config = ReplicaConfig {

@@ -2,7 +2,7 @@
 
 use drachma_actors::bootstrap::first_members;
 use drachma_actors::coordinator::Coordinator;
-use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::leader::{Leader, LeaderConfig, PipelineLimits};
 use drachma_actors::mover::Mover;
 use drachma_actors::participant::Participant;
 use drachma_actors::placer::Placer;
@@ -174,6 +174,7 @@ impl SimulatedRoleFactory for RealRoles {
             },
             supported_format,
             initial_format: fact.format_version,
+            pipeline: PipelineLimits::default(),
             seed,
         });
         let genesis = self.shape.genesis(group);

@@ -327,7 +327,7 @@ async fn assemble(
         log: (disk.start)(sink(registry.clone())),
         registry,
         counters: Arc::default(),
-        faults: config.faults.then(allow_faults),
+        faults: config.faults.then(|| allow_faults(duration(config.link_delay))),
         security,
         tasks: Tasks::default(),
     };
@@ -406,14 +406,14 @@ impl Node {
 
 // Tests simulate a full disk by limiting the size of files. Writing beyond the limit must return an error instead of
 // ending the process, so handle the signal.
-fn allow_faults() -> Arc<Faults> {
+fn allow_faults(link_delay: Duration) -> Arc<Faults> {
     let file_too_large = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
     match signal(file_too_large) {
         Ok(mut file_too_large) => drop(actix_rt::spawn(async move { while file_too_large.recv().await.is_some() {} })),
         Err(error) => tracing::warn!(%error, "cannot simulate a full disk"),
     }
     tracing::warn!("fault injection is enabled: any client can inject faults; see [chaos] in the configuration");
-    Arc::default()
+    Arc::new(Faults::new(link_delay))
 }
 
 // Passes events of the log's threads to the replicas that they concern.

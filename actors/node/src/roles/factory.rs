@@ -79,6 +79,7 @@ impl RoleFactory for NodeRoleFactory {
             capacity: self.capacity,
             supported_format,
             initial_format: fact.format_version,
+            pipeline: config.pipeline,
             seed: random_u64(),
         });
 

@@ -26,11 +26,15 @@ struct Pair {
 }
 
 fn pair(allowed: bool) -> Pair {
+    pair_with(|config| NodeConfig { faults: allowed, ..config })
+}
+
+fn pair_with(adjust: impl Fn(NodeConfig) -> NodeConfig) -> Pair {
     let free = [TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap()];
     let address = |index: usize| free[index].local_addr().unwrap().to_string();
     let nodes = [(1, address(0)), (2, address(1))];
     drop(free);
-    let config = |id| NodeConfig { faults: allowed, ..config(id, &nodes) };
+    let config = |id| adjust(config(id, &nodes));
     let (sender, received) = mpsc::channel();
     let sender = Mutex::new(sender);
     let hears = ClosureFactory(move |_| {
@@ -109,6 +113,27 @@ fn frames_are_dropped_duplicated_held_and_delayed_on_request() {
     let mut burst = [next(), next(), next(), next(), next()];
     burst.sort_unstable();
     assert_eq!(burst, [4, 5, 6, 7, 8]);
+}
+
+#[test]
+#[ignore = "gate: starts whole nodes"]
+fn a_link_delay_applies_to_every_frame_and_keeps_their_order() {
+    let link_delay = Span::from_millis(20);
+    let Pair { first, second: _second, received } =
+        pair_with(|config| NodeConfig { faults: true, link_delay, ..config });
+    let mut client = first.client();
+    // The second burst finds the line idle again.
+    for burst in [1..=50, 51..=100] {
+        let start = std::time::Instant::now();
+        for number in burst.clone() {
+            client.read(number, 1);
+            client.response();
+        }
+        for number in burst {
+            assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(number));
+            assert!(start.elapsed() >= Duration::from_micros(link_delay.0));
+        }
+    }
 }
 
 #[test]

@@ -16,23 +16,32 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::watch;
 
+use super::delay_line::{DelayLine, send_frame};
 use super::writer::Outbox;
 
 /// The current faults, shared by all threads of a node.
-#[derive(Debug, Default)]
-pub(crate) struct Faults(watch::Sender<FaultsCall>);
+#[derive(Debug)]
+pub(crate) struct Faults {
+    calls: watch::Sender<FaultsCall>,
+    // The configured delay of all links, in addition to their faults.
+    link_delay: Duration,
+}
 
 impl Faults {
+    pub(crate) fn new(link_delay: Duration) -> Faults {
+        Faults { calls: watch::Sender::default(), link_delay }
+    }
+
     pub(crate) fn set(&self, call: FaultsCall) {
-        self.0.send_replace(call);
+        self.calls.send_replace(call);
     }
 
     pub(crate) fn drops_requests(&self) -> bool {
-        self.0.borrow().requests_lost
+        self.calls.borrow().requests_lost
     }
 
     pub(crate) fn drops_responses(&self) -> bool {
-        self.0.borrow().answers_lost
+        self.calls.borrow().answers_lost
     }
 
     /// Whether to drop all frames to a node.
@@ -41,18 +50,18 @@ impl Faults {
     }
 
     fn link_faults(&self, to: NodeId) -> Option<LinkFaults> {
-        self.0.borrow().links.iter().find(|link| link.to == to).copied()
+        self.calls.borrow().links.iter().find(|link| link.to == to).copied()
     }
 
     /// Takes the failpoint, if it is set for this step.
     pub(crate) fn take_failpoint(&self, step: FailpointStep) -> Option<Failpoint> {
         let is_here = |call: &FaultsCall| call.trap.is_some_and(|failpoint| failpoint.step == step);
-        if !is_here(&self.0.borrow()) {
+        if !is_here(&self.calls.borrow()) {
             return None;
         }
         let mut failpoint = None;
         // Another thread may be at the same step.
-        self.0.send_if_modified(|call| {
+        self.calls.send_if_modified(|call| {
             failpoint = if is_here(call) { call.trap.take() } else { None };
             failpoint.is_some()
         });
@@ -76,17 +85,24 @@ pub(crate) struct FaultInjector {
     // The size of delayed frames in bytes, and its maximum.
     delayed_bytes: Rc<Cell<usize>>,
     budget: usize,
+    line: Rc<DelayLine>,
 }
 
 impl FaultInjector {
     /// An injector that delays at most `budget` bytes, and drops everything beyond.
     pub(crate) fn new(faults: Arc<Faults>, seed: u64, budget: usize) -> FaultInjector {
-        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), delayed_bytes: Rc::default(), budget }
+        let line = Rc::new(DelayLine::new(faults.link_delay));
+        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), delayed_bytes: Rc::default(), budget, line }
     }
 
-    /// Handles a frame for a node if there are faults for it; otherwise returns false, and the caller must send it.
+    /// Handles a frame for a node if there are faults or a delay for it; otherwise returns false, and the caller must
+    /// send it.
     pub(crate) fn intercept(&self, to: NodeId, outbox: &Rc<Outbox>, encode: impl Fn(&mut Vec<u8>)) -> bool {
-        let Some(link) = self.faults.link_faults(to) else { return false };
+        let link = match self.faults.link_faults(to) {
+            Some(link) => link,
+            None if self.faults.link_delay.is_zero() => return false,
+            None => LinkFaults::default(),
+        };
         let mut frame = Vec::new();
         encode(&mut frame);
         if frame.len() > LIMIT_PEER {
@@ -112,7 +128,7 @@ impl FaultInjector {
         }
         for _ in 0..copies {
             if !link.held && link.delay.0 == 0 {
-                send_frame(outbox, &frame);
+                self.line.send(outbox, &frame);
             } else if self.delayed_bytes.get() + frame.len() <= self.budget {
                 let delay = Duration::from_micros(rng.below(link.delay.0.saturating_mul(2).max(1)));
                 self.send_later(to, delay, outbox, frame.clone());
@@ -125,23 +141,17 @@ impl FaultInjector {
     fn send_later(&self, to: NodeId, delay: Duration, outbox: &Rc<Outbox>, frame: Vec<u8>) {
         let outbox = outbox.clone();
         let delayed_bytes = self.delayed_bytes.clone();
-        let mut calls = self.faults.0.subscribe();
+        let line = self.line.clone();
+        let mut calls = self.faults.calls.subscribe();
         delayed_bytes.set(delayed_bytes.get() + frame.len());
         actix_rt::spawn(async move {
             tokio::time::sleep(delay).await;
             let is_released = |call: &FaultsCall| !call.links.iter().any(|link| link.to == to && link.held);
             // If the node stops, the frame is dropped.
             if calls.wait_for(is_released).await.is_ok() {
-                send_frame(&outbox, &frame);
+                line.send(&outbox, &frame);
             }
             delayed_bytes.set(delayed_bytes.get() - frame.len());
         });
-    }
-}
-
-fn send_frame(outbox: &Outbox, frame: &[u8]) {
-    if outbox.is_attached() {
-        outbox.append(LIMIT_PEER, |out| out.extend_from_slice(frame));
-        outbox.flush();
     }
 }

@@ -22,6 +22,7 @@ use super::gathering::{BatchDelay, ENOUGH_BYTES};
 use super::load_shedding::{self, AdmittedPart, PartialBatch};
 use super::open_shards::OpenShards;
 use super::shares::Shares;
+use crate::leader::PipelineLimits;
 use crate::leader::common::Context;
 use crate::role::local::LARGE_ENTRY;
 use crate::role::reserve::Reserve;
@@ -40,6 +41,7 @@ pub(super) const OVERLOADED: Refused =
 /// The commands that are not applied yet, and the clients that wait for their results.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Commands {
+    limits: PipelineLimits,
     batch: Batch,
     // The clients of the proposed commands.
     waiting: BTreeMap<CommandRef, WaitingClient>,
@@ -142,6 +144,10 @@ impl WaitingClient {
 }
 
 impl Commands {
+    pub(super) fn new(limits: PipelineLimits) -> Commands {
+        Commands { limits, ..Commands::default() }
+    }
+
     /// Begins or ends refusing writes, here and in the roles that other groups send to.
     pub(super) fn set_shortage(&mut self, shortage: Shortage, effects: &mut Effects) {
         if self.reserve.shortage() != shortage {
@@ -212,7 +218,8 @@ impl Commands {
     /// The commands of the entry at `slot`; `None` if there are none, or they wait for more. Refuses clients' commands
     /// that have expired, or for which there is no space.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
-        if self.batch_delay.is_open() && !self.batch.has_bytes(ENOUGH_BYTES) {
+        let max_commands = self.limits.entry_commands;
+        if self.batch_delay.is_open() && self.batch.len() < max_commands && !self.batch.has_bytes(ENOUGH_BYTES) {
             return None;
         }
 
@@ -223,6 +230,7 @@ impl Commands {
         // The first command always fits, so that one that exceeds the limit gets an entry of its own.
         let space = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
+            _ if commands.len() >= max_commands => 0,
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
         let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
@@ -335,6 +343,7 @@ mod tests {
     use drachma_protocol::message::command::{Decide, Resolve, Verdict};
     use drachma_protocol::message::memory::Pressure;
     use drachma_protocol::message::moves::{Handover, MoveCommand, ShardSummary};
+    use drachma_protocol::message::step_batch::StepBatch;
     use drachma_protocol::model::{Grant, KEY_LIMIT, Key, Reply, ScanRows, Transfer, UserName};
     use drachma_protocol::placement::layout::{AccountRange, Layout};
     use drachma_protocol::placement::map::ShardMap;
@@ -367,6 +376,32 @@ mod tests {
             matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
         });
         assert_eq!(has_client, [false, true, false, true]);
+    }
+
+    #[test]
+    fn without_batching_roles_and_connections_take_turns_and_nothing_is_gathered() {
+        let mut commands = Commands::new(PipelineLimits { entry_commands: 1, ..PipelineLimits::default() });
+        let mut effects = effects();
+        // With batching, a step batch of this size holds the next entry back.
+        let steps = Command::StepBatch(StepBatch { body: vec![0; 1024].into(), ..StepBatch::default() });
+        commands.push_internal(vec![steps; 3], Time(0), &mut effects);
+        for connection in [1, 1, 2] {
+            let pending = PendingCommand {
+                origin: Origin { connection, correlation: 0 },
+                ack_level: AckLevel::Result,
+                arrived: Time(0),
+                deadline: Span(1),
+                command: ClientWork::Cancel(TxnId::default(), None),
+                by: Grant::UNRESTRICTED,
+            };
+            commands.push(pending, &mut effects);
+        }
+
+        let entries = (0..).map_while(|slot| commands.next_entry(Slot(slot), Time(0), &mut effects));
+        let kinds: Vec<Vec<_>> = entries.map(|entry| entry.iter().map(Command::kind).collect()).collect();
+        assert_eq!(kinds, [["StepBatch"], ["Cancel"]].repeat(3));
+        let connections: Vec<_> = commands.waiting.values().map(|client| client.origin.connection).collect();
+        assert_eq!(connections, [1, 2, 1]);
     }
 
     fn effects() -> Effects {

@@ -23,7 +23,7 @@ const MAX_WAIT: Span = Span::from_millis(2);
 pub(super) struct BatchDelay(Option<(Slot, Time)>);
 
 impl BatchDelay {
-    /// Whether commands wait for others, unless they have [`ENOUGH_BYTES`].
+    /// Whether commands wait for others, unless they have [`ENOUGH_BYTES`] or fill an entry.
     pub(super) fn is_open(&self) -> bool {
         self.0.is_some()
     }

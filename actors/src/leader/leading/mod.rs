@@ -131,7 +131,7 @@ impl Leading {
 
         let mut leading = Leading {
             replication,
-            commands: Commands::default(),
+            commands: Commands::new(cx.common.config.pipeline),
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health: LeaderHealth::new(now, cx.common.config.heartbeat),

@@ -27,8 +27,6 @@ use crate::paxos::window::LogWindow;
 use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::role::{Event, Timer};
 
-/// Maximum number of entries that are proposed but not chosen.
-const WINDOW_SLOTS: usize = 8;
 /// Maximum size in bytes of entries that are proposed but not chosen. A single entry is always allowed.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of chosen entries that the leader's own disk may lack. Beyond it the leader proposes nothing.
@@ -42,6 +40,8 @@ const NEAR_BYTES: usize = 8 * 1024 * 1024;
 pub(super) struct Replication {
     ballot: Ballot,
     log: LogWindow,
+    // Maximum number of entries that are proposed but not chosen.
+    window_slots: usize,
     pub(super) clock: LogClock,
     pub(super) followers: Followers,
     // The chosen length last sent to the followers, and when to send the next.
@@ -54,9 +54,16 @@ pub(super) struct Replication {
 impl Replication {
     /// The log with which an election was won. No replica has accepted it under this ballot yet.
     pub(super) fn new(ballot: Ballot, log: LogWindow, clock: LogClock, common: &Common) -> Replication {
-        let announced_chosen = log.chosen();
-        let followers = Followers::new(common);
-        Replication { ballot, log, clock, followers, announced_chosen, commit_at: None, written_at: common.now }
+        Replication {
+            ballot,
+            announced_chosen: log.chosen(),
+            log,
+            window_slots: common.config.pipeline.window_slots,
+            clock,
+            followers: Followers::new(common),
+            commit_at: None,
+            written_at: common.now,
+        }
     }
 
     pub(super) fn ballot(&self) -> Ballot {
@@ -93,7 +100,7 @@ impl Replication {
             return false;
         }
         let open = self.in_flight();
-        open == 0 || (open < WINDOW_SLOTS && self.log.bytes_from(chosen) < WINDOW_BYTES)
+        open == 0 || (open < self.window_slots && self.log.bytes_from(chosen) < WINDOW_BYTES)
     }
 
     /// Synchronises a replica that has promised and has `chosen` entries. If it is far behind, it first fetches chosen

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use drachma_actors::leader::{Leader, LeaderConfig};
+use drachma_actors::leader::{Leader, LeaderConfig, PipelineLimits};
 use drachma_actors::replica::{Replica, ReplicaConfig};
 use drachma_actors::role::{Effect, Effects, Input, Message, Role};
 use drachma_ledger::{Genesis, LedgerLimits};
@@ -127,6 +127,7 @@ impl Node {
             seed,
             supported_format: FORMAT,
             initial_format: FORMAT,
+            pipeline: PipelineLimits::default(),
             first_members: None,
         });
         let group = GROUP;
