@@ -9,6 +9,7 @@ use drachma_protocol::placement::plan::PlannedMove;
 use super::Context;
 use super::exit::{Exit, Outcome};
 use super::moves::{self, MoveOptions};
+use super::names::{AccountRow, print_accounts};
 use super::output::{self, Cell, Format};
 
 /// Maximum number of skipped accounts in a table. JSON output has all of them.
@@ -20,7 +21,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
     let mut review = PlanReview::take(admin, plan).await?;
     let in_place = review.arrived;
     if options.dry_run {
-        report(context.format, "would_move", review.movable(), in_place, &review.stays)?;
+        report(context, "would_move", review.movable(), in_place, &review.stays).await?;
         return Ok(Exit::Done);
     }
     while let Some(request) = review.event(name, plan) {
@@ -35,7 +36,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
         let Some(event) = last else { return outcome };
         if !event.state.has_ended() {
             if matches!(outcome, Ok(Exit::Done)) {
-                report_start(context.format, &event, in_place, &review)?;
+                report_start(context, &event, in_place, &review).await?;
             }
             return outcome;
         }
@@ -53,7 +54,7 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
             review.give_up(&event);
         }
     }
-    report(context.format, "moved", review.arrived.saturating_sub(in_place), in_place, &review.stays)?;
+    report(context, "moved", review.arrived.saturating_sub(in_place), in_place, &review.stays).await?;
     if review.stays.iter().any(|(_, stay)| *stay == StayReason::Skipped(AccountSkipReason::Moving)) {
         output::remark(
             "hint: repeat the command when the other moves have ended. `drachma reshard cancel` ends all moves of \
@@ -63,30 +64,38 @@ pub(crate) async fn execute(context: &Context, name: &str, plan: &[PlannedMove],
     Ok(if review.stays.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-fn report_start(format: Format, event: &ClusterEvent, in_place: usize, review: &PlanReview) -> std::io::Result<()> {
+async fn report_start(
+    context: &Context,
+    event: &ClusterEvent,
+    in_place: usize,
+    review: &PlanReview,
+) -> std::io::Result<()> {
     let size = |goal: &Goal| if let Goal::Accounts(goal) = goal { goal.accounts.len() } else { 0 };
     let count = event.request.goals.iter().map(size).sum::<usize>().min(review.movable());
     if count < review.movable() {
         output::remark("The plan is too large for one event; repeat the command when this one has ended");
     }
-    report(format, "moving", count, in_place, &review.stays)
+    report(context, "moving", count, in_place, &review.stays).await
 }
 
 /// Prints the skipped accounts and a summary, such as "3 accounts moved" for a `count` of 3 and the `verb` "moved".
-fn report(
-    format: Format,
+async fn report(
+    context: &Context,
     verb: &str,
     count: usize,
     in_place: usize,
     stays: &[(PlannedMove, StayReason)],
 ) -> std::io::Result<()> {
+    let format = context.format;
     let is_json = format == Format::Json;
-    let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, StayReason)| {
-        vec![Cell::wide(account), Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)]
+    let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, StayReason)| AccountRow {
+        account: *account,
+        cells: vec![Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)],
     };
     let rows: Vec<_> = stays.iter().take(if is_json { usize::MAX } else { MAX_SKIPPED_SHOWN }).map(row).collect();
-    if !rows.is_empty() {
-        output::print(format, &["account", "from", "to", "skipped", "reason"], &rows)?;
+    let shown = rows.len();
+    if shown > 0 {
+        print_accounts(context, &["from", "to", "skipped", "reason"], rows).await?;
     }
     if is_json {
         return output::print(
@@ -95,8 +104,8 @@ fn report(
             &[[count, in_place, stays.len()].map(Cell::number).into()],
         );
     }
-    if rows.len() < stays.len() {
-        output::remark(format!("and {} more; `--output json` lists all", stays.len() - rows.len()));
+    if shown < stays.len() {
+        output::remark(format!("and {} more; `--output json` lists all", stays.len() - shown));
     }
     let mut parts =
         vec![format!("{count} {} {}", if count == 1 { "account" } else { "accounts" }, verb.replace('_', " "))];

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use drachma_admin::names::AccountNames;
 use drachma_admin::replicas::Absence;
 use drachma_formats::json::ByteString;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
@@ -11,6 +12,7 @@ use drachma_protocol::model::{Balance, Key, Value};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::names::ShownAccount;
 use crate::cli::output::{self, Cell, Format, Object};
 use crate::cli::{Context, target, text};
 
@@ -62,7 +64,7 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
         let found = keys_on(context, *group, *node).await;
         keys.entry(*group).or_insert_with(Vec::new).push((*node, found));
     }
-    let accounts = changed(&accounts);
+    let accounts = with_names(context, changed(&accounts)).await;
     let keys = changed(&keys);
     match context.format {
         Format::Json => {
@@ -74,13 +76,26 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
             }
         }
         Format::Table => {
-            print_table(&replicas, "account", &accounts, |account, state| account_cell(context, *account, state))?;
+            print_table(&replicas, "account", &accounts, |account, state| account_cell(context, account, state))?;
             if !keys.is_empty() {
                 print_table(&replicas, "key", &keys, |_, state| key_cell(state))?;
             }
         }
     }
     Ok(Exit::Done)
+}
+
+/// Looks up the accounts' names. Named accounts follow the numbered ones, in alphabetical order.
+async fn with_names(
+    context: &Context,
+    rows: Vec<ComparisonRow<AccountId, Balance>>,
+) -> Vec<ComparisonRow<ShownAccount, Balance>> {
+    let names = AccountNames::of(&context.admin(), rows.iter().map(|row| row.subject)).await;
+    let named =
+        |ComparisonRow { subject, replicas }| ComparisonRow { subject: ShownAccount::new(subject, &names), replicas };
+    let mut rows: Vec<_> = rows.into_iter().map(named).collect();
+    rows.sort_by_cached_key(|row| row.subject.is_named().then(|| row.subject.to_string()));
+    rows
 }
 
 /// The changed accounts or keys on each replica of a group.
@@ -141,12 +156,13 @@ async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChan
     Ok(found)
 }
 
-fn account_cell(context: &Context, account: AccountId, state: &ReplicaValue<Balance>) -> Cell {
+fn account_cell(context: &Context, account: &ShownAccount, state: &ReplicaValue<Balance>) -> Cell {
+    let amount = |units| Cell::wide(account.amount(context.format, units));
     match state {
-        ReplicaValue::Current(balance) => Cell::number(balance),
+        ReplicaValue::Current(balance) => amount(*balance),
         ReplicaValue::Absent(absence) => Cell::text(absence),
         ReplicaValue::Opening if !context.verified => Cell::text("opening"),
-        ReplicaValue::Opening => Cell::number(opening(context, account)),
+        ReplicaValue::Opening => amount(Balance { negative: false, magnitude: opening(context, account.id) }),
     }
 }
 
@@ -169,6 +185,8 @@ fn key_cell(state: &ReplicaValue<Value>) -> Cell {
 struct Balances {
     kind: &'static str,
     account: Cell,
+    #[serde(flatten)]
+    named: Object<&'static str, Cell>,
     replicas: Object<NodeId, Cell>,
 }
 
@@ -185,9 +203,14 @@ struct Values {
     refused: Vec<String>,
 }
 
-fn balances(context: &Context, row: &ComparisonRow<AccountId, Balance>) -> Balances {
-    let replicas = by_node(row, |state| account_cell(context, row.subject, state));
-    Balances { kind: "balances", account: Cell::number(row.subject), replicas }
+fn balances(context: &Context, row: &ComparisonRow<ShownAccount, Balance>) -> Balances {
+    let account = &row.subject;
+    Balances {
+        kind: "balances",
+        account: account.cell(Format::Json),
+        named: Object(vec![("account_name", account.name()), ("ledger", account.ledger())]),
+        replicas: by_node(row, |state| account_cell(context, account, state)),
+    }
 }
 
 fn values(row: &ComparisonRow<Key, Value>) -> Values {
@@ -202,7 +225,7 @@ fn values(row: &ComparisonRow<Key, Value>) -> Values {
     Values {
         kind: "values",
         replicas,
-        key: row.subject.name(),
+        key: row.subject.label(),
         down: nodes(Absence::Down),
         refused: nodes(Absence::Refused),
     }
@@ -226,7 +249,7 @@ fn print_table<K: RowLabel, V>(
     let row = |row: &ComparisonRow<K, V>| {
         let state = nodes.iter().map(|node| row.replicas.get(node));
         let cells = state.map(|state| state.map_or(Cell::None, |state| cell(&row.subject, state)));
-        std::iter::once(row.subject.name()).chain(cells).collect()
+        std::iter::once(row.subject.label()).chain(cells).collect()
     };
     let rows: Vec<Vec<Cell>> = changed.iter().map(row).collect();
     output::print(Format::Table, &headers, &rows)?;
@@ -235,17 +258,17 @@ fn print_table<K: RowLabel, V>(
 
 /// The text in the first column.
 trait RowLabel {
-    fn name(&self) -> Cell;
+    fn label(&self) -> Cell;
 }
 
-impl RowLabel for AccountId {
-    fn name(&self) -> Cell {
-        Cell::number(self)
+impl RowLabel for ShownAccount {
+    fn label(&self) -> Cell {
+        self.cell(Format::Table)
     }
 }
 
 impl RowLabel for Key {
-    fn name(&self) -> Cell {
+    fn label(&self) -> Cell {
         ByteString::key(self).into()
     }
 }

@@ -46,6 +46,7 @@ mod metrics;
 mod mixtures;
 mod moves;
 mod named_commands;
+mod names_in_logs;
 mod paused;
 mod periods;
 mod placement_group;

@@ -48,6 +48,7 @@
 //! | restart nodes one at a time | [`restart`] |
 //! | check that replicas agree and money is conserved | [`audit`] |
 //! | read a log as transaction records | [`replay`] |
+//! | find the names of accounts by their numbers | [`names`] |
 //!
 //! # Plan, then submit
 //!
@@ -87,6 +88,7 @@ pub mod health;
 pub mod in_doubt;
 pub mod leader;
 pub mod member;
+pub mod names;
 pub mod node;
 pub mod placement;
 mod placement_client;

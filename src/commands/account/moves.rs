@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use drachma_admin::names::AccountNames;
 use drachma_admin::reshard;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
 use drachma_protocol::placement::plan::PlannedMove;
@@ -12,6 +13,7 @@ use crate::cli::account_moves::execute;
 use crate::cli::accounts::{AccountTarget, LedgerArg};
 use crate::cli::exit::{Failure, Outcome};
 use crate::cli::moves::MoveOptions;
+use crate::cli::names::ShownAccount;
 
 /// The arguments of `drachma account move`.
 #[derive(Args, Clone, Debug)]
@@ -59,5 +61,7 @@ pub(crate) async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome
     let plan: Vec<PlannedMove> = accounts.iter().map(line).collect();
     reshard::check(&context.client.map(), &plan).map_err(Failure::usage)?;
     let more = if plan.len() > 1 { format!(" and {} more", plan.len() - 1) } else { String::new() };
-    execute(context, &format!("account {}{more} to {to}", plan[0].account), &plan, &args.options).await
+    let first = plan[0].account;
+    let first = ShownAccount::new(first, &AccountNames::of(&context.admin(), [first]).await);
+    execute(context, &format!("account {first}{more} to {to}"), &plan, &args.options).await
 }

@@ -1,17 +1,20 @@
 //! `drachma log committed`: the transfers that replicas have applied.
 
+use drachma_admin::names::AccountNames;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
-use drachma_protocol::model::{PostedTransfer, Sides, UserName};
+use drachma_protocol::model::{Balance, PostedTransfer, Sides, UserName};
 
 use crate::cli::context::unexpected;
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::output::{self, Cell};
+use crate::cli::names::ShownAccount;
+use crate::cli::output::{self, Cell, Format};
 use crate::cli::{Context, target};
 
 /// Transfers per request.
 const PAGE: u32 = 1000;
 const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", "sides", "posted_at", "by"];
+const JSON_HEADERS: [&str; 3] = ["debit_name", "credit_name", "ledger"];
 
 /// Shows the transfers that each replica of a target has applied, in order. Those of a shard that has moved are shown
 /// at its new group.
@@ -21,6 +24,7 @@ const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", 
 pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
     let replicas = target::replicas(target, &context.topology()).map_err(Failure::usage)?;
     let mut rows = Vec::new();
+    let mut names = AccountNames::default();
     let mut exit = Exit::Done;
     for (group, node) in replicas {
         let mut from = 0;
@@ -35,8 +39,11 @@ pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
                     break;
                 }
             };
+            let accounts = page.rows.iter().flat_map(|posted| [posted.transfer.debit, posted.transfer.credit]);
+            names.load(&context.admin(), accounts).await;
             for (index, posted) in page.rows.iter().enumerate() {
-                rows.push(row(node, group, posted, page.by.get(index).and_then(Option::as_ref)));
+                let by = page.by.get(index).and_then(Option::as_ref);
+                rows.push(row(context.format, node, group, posted, by, &names));
             }
             if page.next <= from || page.next >= page.total {
                 break;
@@ -44,25 +51,44 @@ pub(crate) async fn committed(context: &Context, target: &str) -> Outcome {
             from = page.next;
         }
     }
-    output::print(context.format, &HEADERS, &rows)?;
+    let mut headers = HEADERS.to_vec();
+    if context.format == Format::Json {
+        headers.extend(JSON_HEADERS);
+    }
+    output::print(context.format, &headers, &rows)?;
     Ok(exit)
 }
 
-fn row(node: NodeId, group: GroupId, posted: &PostedTransfer, by: Option<&UserName>) -> Vec<Cell> {
+fn row(
+    format: Format,
+    node: NodeId,
+    group: GroupId,
+    posted: &PostedTransfer,
+    by: Option<&UserName>,
+    names: &AccountNames,
+) -> Vec<Cell> {
     let sides = match posted.sides {
         Sides::Debit => "debit",
         Sides::Credit => "credit",
         Sides::Both => "both",
     };
-    vec![
+    let debit = ShownAccount::new(posted.transfer.debit, names);
+    let credit = ShownAccount::new(posted.transfer.credit, names);
+    // Both are in the same ledger, but one may have only a number.
+    let named = if debit.is_named() { &debit } else { &credit };
+    let mut row = vec![
         Cell::text(node),
         Cell::text(group),
         Cell::text(posted.transfer.id),
-        Cell::number(posted.transfer.debit),
-        Cell::number(posted.transfer.credit),
-        Cell::number(posted.transfer.amount),
+        debit.cell(format),
+        credit.cell(format),
+        Cell::wide(named.amount(format, Balance { negative: false, magnitude: posted.transfer.amount })),
         Cell::text(sides),
         Cell::moment(posted.posted_at),
         Cell::maybe(by),
-    ]
+    ];
+    if format == Format::Json {
+        row.extend([debit.name(), credit.name(), named.ledger()]);
+    }
+    row
 }

@@ -7,13 +7,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use drachma_admin::names::AccountNames;
 use drachma_admin::replay::{LogItem, LogRecord, RecordEvent, ReplicaLogReader};
 use drachma_formats::json::ByteString;
 use drachma_formats::literals::{InvalidLiteral, name_argument};
-use drachma_protocol::ids::{GroupId, NodeId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 
 use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::names::ShownAccount;
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::version::supported_format;
 use crate::cli::{Context, target, text};
@@ -36,11 +38,10 @@ pub(crate) struct LogArgs {
     /// Keep printing new records until interrupted
     #[arg(long)]
     pub follow: bool,
-    /// Only this transaction: its id, or a name that does not look like an id
+    /// Show only this transaction, by id or name (a name that looks like an id counts as an id)
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
     pub txn: Option<TransferId>,
-    /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies
-    /// nothing
+    /// Print the raw entries of a group, or `all`, from this data directory. The node need not be running
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]
     pub offline: Option<PathBuf>,
 }
@@ -65,8 +66,24 @@ impl LogArgs {
     }
 }
 
-const HEADERS: [&str; 13] =
-    ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason", "by"];
+const HEADERS: [&str; 16] = [
+    "node",
+    "group",
+    "slot",
+    "date",
+    "id",
+    "name",
+    "first",
+    "record",
+    "account",
+    "account_name",
+    "ledger",
+    "balance",
+    "key",
+    "value",
+    "reason",
+    "by",
+];
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Prints the records of a target's logs. With `--follow` it continues until it is interrupted or the reader of its
@@ -87,13 +104,15 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
         ReplicaLogReader::new(node, context.settings.genesis(group), supported_format())
     };
     let mut readers: Vec<ReplicaLogReader> = replicas.into_iter().map(reader).collect();
+    let mut names = AccountNames::default();
     let mut exit = Exit::Done;
     let mut counts = vec![0; readers.len()];
     // With `--follow`, a replica's failure is reported once for as long as it lasts.
     let mut failures = vec![None; readers.len()];
     loop {
         for ((reader, printed), last_failure) in readers.iter_mut().zip(&mut counts).zip(&mut failures) {
-            let failure = print_new_records(context, args, reader, printed, has_several_replicas).await.err();
+            let failure =
+                print_new_records(context, args, reader, &mut names, printed, has_several_replicas).await.err();
             let before = std::mem::replace(last_failure, failure.as_ref().map(|failure| failure.message.clone()));
             if before != *last_failure
                 && let Some(failure) = failure
@@ -132,6 +151,7 @@ async fn print_new_records(
     context: &Context,
     args: &LogArgs,
     reader: &mut ReplicaLogReader,
+    names: &mut AccountNames,
     printed: &mut u64,
     has_several_replicas: bool,
 ) -> Result<(), Failure> {
@@ -145,8 +165,10 @@ async fn print_new_records(
                 "{node} has the log of {group} only from slot {start}; older entries are in a snapshot, so balances and \
                  values are not shown. `drachma log committed {node}` lists all transfers"
             )),
-            LogItem::Entry(records) => {
-                for record in records.iter().filter(|record| wanted(args, record)) {
+            LogItem::Entry(mut records) => {
+                records.retain(|record| wanted(args, record));
+                names.load(&admin, records.iter().filter_map(updated_account)).await;
+                for record in &records {
                     if args.limit.is_some_and(|limit| *printed >= limit) {
                         return Ok(());
                     }
@@ -154,7 +176,7 @@ async fn print_new_records(
                         output::line(format!("# {group} on {node}"))?;
                     }
                     *printed += 1;
-                    print(context.format, reader, record)?;
+                    print(context.format, reader, record, names)?;
                 }
             }
         }
@@ -166,11 +188,18 @@ fn wanted(args: &LogArgs, record: &LogRecord) -> bool {
     record.slot.0 >= args.from && args.txn.is_none_or(|id| id == record.txn.id)
 }
 
-/// A record for people, such as `<1f, Update, 7, 250>`.
-fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
+fn updated_account(record: &LogRecord) -> Option<AccountId> {
+    if let RecordEvent::Update(account, _) = record.event { Some(account) } else { None }
+}
+
+/// A record for people, such as `<1f, Update, 7, 250>` or `<order-1, Update, EUR/alice, 2.50>`.
+fn line(LogRecord { txn, name, event, by, .. }: &LogRecord, names: &AccountNames) -> String {
     let event = match event {
         RecordEvent::Start => "Start".to_owned(),
-        RecordEvent::Update(account, balance) => format!("Update, {account}, {balance}"),
+        RecordEvent::Update(account, balance) => {
+            let account = ShownAccount::new(*account, names);
+            format!("Update, {account}, {}", account.amount(Format::Table, *balance))
+        }
         RecordEvent::Set(key, value) => {
             let value = value.as_ref().map_or_else(|| text::ABSENT.to_owned(), |value| text::brief(value.as_bytes()));
             format!("Update, {}, {value}", output::printable_bytes(key.as_bytes()))
@@ -178,23 +207,23 @@ fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
         RecordEvent::Commit => "Commit".to_owned(),
         RecordEvent::Abort(_) => "Abort".to_owned(),
     };
-    format!("<{}, {event}>{}", txn.id, by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
+    let txn = name.as_ref().map_or_else(|| txn.id.to_string(), ToString::to_string);
+    format!("<{txn}, {event}>{}", by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
 }
 
-fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord) -> Result<(), Failure> {
+fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord, names: &AccountNames) -> Result<(), Failure> {
     if format == Format::Table {
-        output::line(line(record))?;
+        output::line(line(record, names))?;
         return Ok(());
     }
-    let mut account = Cell::None;
+    let account = updated_account(record).map(|account| ShownAccount::new(account, names));
     let mut balance = Cell::None;
     let mut key = Cell::None;
     let mut value = Cell::None;
     let mut reason = Cell::None;
     let word = match &record.event {
         RecordEvent::Start => "start",
-        RecordEvent::Update(id, new) => {
-            account = Cell::number(id);
+        RecordEvent::Update(_, new) => {
             balance = Cell::number(new);
             "update"
         }
@@ -215,9 +244,12 @@ fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord) -> Resul
         Cell::number(record.slot),
         Cell::moment(record.date),
         Cell::text(record.txn.id),
+        Cell::maybe(record.name.as_ref()),
         Cell::number(record.txn.first),
         Cell::text(word),
-        account,
+        account.as_ref().map_or(Cell::None, |account| account.cell(format)),
+        account.as_ref().map_or(Cell::None, ShownAccount::name),
+        account.as_ref().map_or(Cell::None, ShownAccount::ledger),
         balance,
         key,
         value,

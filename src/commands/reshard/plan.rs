@@ -18,6 +18,7 @@ use serde::Serialize;
 
 use crate::cli::Context;
 use crate::cli::exit::{Exit, Failure, Outcome};
+use crate::cli::names::{AccountRow, print_accounts};
 use crate::cli::output::{self, Cell, Format};
 use crate::cli::rights::require_operator;
 use crate::cli::watch::StatusLine;
@@ -101,7 +102,7 @@ pub(super) async fn preview_history(context: &Context) -> Outcome {
         0 => format!("No transactions in the last {RECENT}; `reshard plan plan.txt --since 7d` looks further back"),
         _ => describe(&proposal, true),
     };
-    preview(context.format, &proposal, &effect, "")
+    preview(context, &proposal, &effect, "").await
 }
 
 /// Shows the plan for all rows of a run, whose history is usually too short for a forecast.
@@ -109,31 +110,29 @@ pub(crate) async fn preview_run(context: &Context, scenario: &Scenario, options:
     require_operator(context).await?;
     let traffic = Traffic::Exactly(sample_scenario(scenario));
     let (_, proposal) = propose(context, traffic, PLAN_LIMIT).await?;
-    preview(context.format, &proposal, &describe(&proposal, false), options)
+    preview(context, &proposal, &describe(&proposal, false), options).await
 }
 
 /// Prints the moves and their effect. With these `options`, `reshard plan` writes the same plan.
-fn preview(format: Format, proposal: &ReshardProposal, effect: &str, options: &str) -> Outcome {
-    let shown = if format == Format::Json { usize::MAX } else { MOVES_SHOWN };
+async fn preview(context: &Context, proposal: &ReshardProposal, effect: &str, options: &str) -> Outcome {
+    let format = context.format;
+    let limit = if format == Format::Json { usize::MAX } else { MOVES_SHOWN };
     let mut rows = Vec::new();
-    for (planned, transfers) in proposal.moves.iter().take(shown) {
-        rows.push(vec![
-            Cell::wide(planned.account),
-            Cell::text(planned.from),
-            Cell::text(planned.to),
-            Cell::number(transfers),
-        ]);
+    for (planned, transfers) in proposal.moves.iter().take(limit) {
+        let cells = vec![Cell::text(planned.from), Cell::text(planned.to), Cell::number(transfers)];
+        rows.push(AccountRow { account: planned.account, cells });
     }
-    if !rows.is_empty() {
-        output::print(format, &["account", "from", "to", "transfers"], &rows)?;
+    let shown = rows.len();
+    if shown > 0 {
+        print_accounts(context, &["from", "to", "transfers"], rows).await?;
     }
-    if rows.len() < proposal.moves.len() {
-        output::remark(format!("and {} more; `--output json` lists all", proposal.moves.len() - rows.len()));
+    if shown < proposal.moves.len() {
+        output::remark(format!("and {} more; `--output json` lists all", proposal.moves.len() - shown));
     }
     if format == Format::Table {
         output::line(format!("{effect}."))?;
     }
-    if !rows.is_empty() {
+    if shown > 0 {
         output::remark(format!("To move them: `reshard plan plan.txt{options}`, then `reshard apply plan.txt`."));
     }
     Ok(Exit::Done)

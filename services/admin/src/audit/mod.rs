@@ -56,6 +56,7 @@ pub use report::{AuditReport, AuditVerdict, FINDINGS_LIMIT};
 
 use crate::Admin;
 use crate::health::ProblemReports;
+use crate::names::{self, AccountNames};
 use findings::AuditFindings;
 use placement::Placement;
 use postings::{Comparison, PostingMatcher, RecomputedTotals};
@@ -138,7 +139,18 @@ pub async fn audit_with_progress(
     check_problems(client, &round.groups, &mut findings.report).await;
     audit.check_acknowledged(round, acknowledged, settle, &mut findings).await;
     Box::pin(closings::check(client, &mut findings.report)).await;
-    findings.finish()
+    let mut report = findings.finish();
+    Box::pin(add_names(client, &mut report)).await;
+    report
+}
+
+/// Adds the names of the accounts that the findings mention.
+async fn add_names(client: &Client, report: &mut AuditReport) {
+    let accounts: Vec<_> = report.findings.iter().flat_map(|finding| names::accounts_in(finding)).collect();
+    let names = AccountNames::of(&Admin::new(client.clone(), RESPONSE_TIMEOUT), accounts).await;
+    for finding in &mut report.findings {
+        *finding = names.annotate(finding);
+    }
 }
 
 /// Reports the groups that their own nodes know to be wrong.

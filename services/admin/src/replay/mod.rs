@@ -15,7 +15,7 @@ use drachma_protocol::message::client::{TransactionDone, TransactionItem, Versio
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Resolve, Verdict};
 use drachma_protocol::model::{
     Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, SwappedValues,
-    Transaction, Transfer, TransferResult, UserName, Value,
+    Transaction, Transfer, TransferResult, TxnName, UserName, Value,
 };
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{from_slice, from_stored};
@@ -29,6 +29,8 @@ pub struct LogRecord {
     pub slot: Slot,
     pub date: Date,
     pub txn: TxnId,
+    /// The name of the transaction, if it has one. Unknown if its start is only in a snapshot.
+    pub name: Option<TxnName>,
     pub event: RecordEvent,
     /// For a start or a cancel: the user, if there is one.
     pub by: Option<UserName>,
@@ -80,6 +82,8 @@ struct EntryRecords<'a> {
     denied: BTreeSet<CommandRef>,
     /// The user of the command whose records are being collected.
     by: Option<UserName>,
+    /// The names of the transactions that start or end in this entry.
+    names: BTreeMap<TxnId, TxnName>,
     list: Vec<LogRecord>,
 }
 
@@ -87,7 +91,12 @@ impl EntryRecords<'_> {
     fn push(&mut self, txn: TxnId, event: RecordEvent) {
         let has_user = matches!(event, RecordEvent::Start | RecordEvent::Abort(Some(Reason::Cancelled)));
         let by = if has_user { self.by.clone() } else { None };
-        self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event, by });
+        let name = self.names.get(&txn).cloned();
+        self.list.push(LogRecord { slot: self.slot, date: self.date, txn, name, event, by });
+    }
+
+    fn set_name(&mut self, txn: TxnId, name: Option<&TxnName>) {
+        self.names.extend(name.map(|name| (txn, name.clone())));
     }
 
     /// Attributes the following records to the user of a client's command. A command of an earlier entry has its start
@@ -187,6 +196,7 @@ impl LogReplay {
             seen,
             denied: BTreeSet::new(),
             by: None,
+            names: BTreeMap::new(),
             list: Vec::new(),
         };
         // In the order of the outputs, because values depend on it.
@@ -284,6 +294,7 @@ impl LogReplay {
                 let txn = cancel.txn;
                 if records.seen.insert(txn) {
                     self.open.remove(&txn);
+                    records.set_name(txn, cancel.name.as_ref());
                     records.push(txn, RecordEvent::Abort(Some(Reason::Cancelled)));
                 }
             }
@@ -421,6 +432,7 @@ impl LogReplay {
     }
 
     fn begin_unseen(&mut self, txn: TxnId, action: Action, records: &mut EntryRecords<'_>) {
+        records.set_name(txn, name_of(&action));
         self.open.insert(txn, (action, records.slot));
         records.push(txn, RecordEvent::Start);
     }
@@ -434,6 +446,7 @@ impl LogReplay {
         records: &mut EntryRecords<'_>,
     ) {
         let Some((action, begun)) = self.open.remove(&txn) else { return };
+        records.set_name(txn, name_of(&action));
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
             // Each duplicate request gets the verdict, too, but it is recorded only once.
             records.seen.insert(txn);
@@ -616,6 +629,10 @@ fn actions(command: &Command) -> Vec<Action> {
             .map_or(Vec::new(), |batch| batch.into_iter().map(Action::from).collect()),
         _ => Vec::new(),
     }
+}
+
+fn name_of(action: &Action) -> Option<&TxnName> {
+    Some(&action.transaction()?.naming.as_ref()?.name)
 }
 
 fn is_transaction(command: &Command) -> bool {

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Slot, TxnId};
-use drachma_protocol::message::command::{Command, EntryContent, Verdict};
-use drachma_protocol::model::{Outcome, Reason, TransferResult, UserName};
+use drachma_protocol::message::command::{Begin, Command, EntryContent, Prepare, Verdict};
+use drachma_protocol::model::{Outcome, Reason, TransferResult, TxnName, UserName};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
 
-use super::{LogRecord, RecordEvent, actions, decode, verdict_of};
+use super::{LogRecord, RecordEvent, actions, decode, name_of, verdict_of};
 use crate::Error;
 
 /// The remaining log of a group, entry by entry.
@@ -19,6 +19,8 @@ pub(super) struct SuffixReplay {
     date: Date,
     started: BTreeMap<TxnId, Option<UserName>>,
     ended: BTreeSet<TxnId>,
+    // The names of the transactions that have not ended.
+    names: BTreeMap<TxnId, TxnName>,
 }
 
 pub(super) struct SuffixEntry {
@@ -31,7 +33,14 @@ pub(super) struct SuffixEntry {
 impl SuffixReplay {
     /// The log from `next` on.
     pub(super) fn new(map: ShardMap, next: Slot) -> SuffixReplay {
-        SuffixReplay { map, next, date: Date(0), started: BTreeMap::new(), ended: BTreeSet::new() }
+        SuffixReplay {
+            map,
+            next,
+            date: Date(0),
+            started: BTreeMap::new(),
+            ended: BTreeSet::new(),
+            names: BTreeMap::new(),
+        }
     }
 
     pub(super) fn next_slot(&self) -> Slot {
@@ -62,6 +71,7 @@ impl SuffixReplay {
         let mut records = Vec::new();
         self.date = self.date.max(entry.date);
         for command in entry.commands.iter().flat_map(Command::steps) {
+            self.add_names(&command);
             match &command {
                 Command::Begin(begin) => self.start(begin.txn, command.user(0), &mut records),
                 Command::Prepare(prepare) => self.start(prepare.txn, command.user(0), &mut records),
@@ -95,6 +105,25 @@ impl SuffixReplay {
         records
     }
 
+    fn add_names(&mut self, command: &Command) {
+        let mut add = |txn: TxnId, name: Option<&TxnName>| {
+            if let Some(name) = name.filter(|_| !self.ended.contains(&txn)) {
+                self.names.insert(txn, name.clone());
+            }
+        };
+        match command {
+            Command::Begin(Begin { txn, action, .. }) | Command::Prepare(Prepare { txn, action, .. }) => {
+                add(*txn, action.decode().as_ref().and_then(name_of));
+            }
+            Command::Cancel(cancel) => add(cancel.txn, cancel.name.as_ref()),
+            command => {
+                for action in actions(command) {
+                    add(action.txn(&self.map), name_of(&action));
+                }
+            }
+        }
+    }
+
     fn local_txns(&self, command: &Command) -> Vec<TxnId> {
         match command {
             Command::Cancel(cancel) => vec![cancel.txn],
@@ -108,6 +137,7 @@ impl SuffixReplay {
                 slot: self.next,
                 date: self.date,
                 txn,
+                name: self.names.get(&txn).cloned(),
                 event: RecordEvent::Start,
                 by: by.cloned(),
             });
@@ -124,9 +154,11 @@ impl SuffixReplay {
             Some(Verdict::Reject(rejection)) => RecordEvent::Abort(Some(rejection.reason)),
             Some(Verdict::Abort) | None => RecordEvent::Abort(None),
         };
+        let name = self.names.get(&txn).cloned();
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
             self.ended.insert(txn);
+            self.names.remove(&txn);
         }
-        records.push(LogRecord { slot: self.next, date: self.date, txn, event, by: by.cloned() });
+        records.push(LogRecord { slot: self.next, date: self.date, txn, name, event, by: by.cloned() });
     }
 }

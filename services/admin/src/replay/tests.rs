@@ -374,6 +374,23 @@ fn a_waiting_transaction_is_reported_after_its_blocker() {
 }
 
 #[test]
+fn a_log_suffix_reports_the_names_of_its_transactions() {
+    let name: TxnName = "order-1".parse().unwrap();
+    let operations = vec![Operation::Transfer(transfer(0, 1, 2, 5))];
+    let transaction = Transaction::new(name.id(), Vec::new(), operations).named(name.clone());
+    let body = to_vec(&transaction).into();
+    let command = ClientCommand { kind: CommandKind::Transaction, body, ..command_defaults() };
+    let commands = vec![Command::client(command, Grant::UNRESTRICTED)];
+
+    let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
+    let page = suffix.read(&entry(EntryContent::Commands(commands))).unwrap();
+    let outcomes = BTreeMap::from([(page.local_txns[0], (Outcome::Committed, None))]);
+    let reported: Vec<_> =
+        suffix.records(&page, &outcomes).into_iter().map(|record| (record.name, record.event)).collect();
+    assert_eq!(reported, [(Some(name.clone()), RecordEvent::Start), (Some(name), RecordEvent::Commit)]);
+}
+
+#[test]
 fn a_log_suffix_reports_the_outcomes_of_its_transactions() {
     let mut suffix = SuffixReplay::new(Settings::by_range().shard_map(), Slot(40));
     let transfers = [transfer(1, 1, 2, 5), transfer(2, 1, 2, 5), transfer(3, 1, 2, 5)];
