@@ -80,7 +80,9 @@ pub fn replicas(target: &str, topology: &Topology) -> Result<Vec<(GroupId, NodeI
     replicas.sort_unstable();
     replicas.dedup();
     if replicas.is_empty() {
-        return Err(format!("{target} has no replica with a group's state; `drachma group member list` shows who has"));
+        return Err(format!(
+            "{target} has no full replica of a data group; `drachma group member list` shows the replicas"
+        ));
     }
     Ok(replicas)
 }

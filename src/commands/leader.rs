@@ -8,7 +8,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 
 use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
-use crate::cli::output::{self, Cell};
+use crate::cli::output::{self, Cell, Format};
 use crate::cli::{Context, advice};
 
 /// `drachma leader`.
@@ -24,7 +24,7 @@ pub(crate) struct LeaderArgs {
 pub(crate) enum LeaderCommand {
     /// Transfer a group's leadership to another of its nodes; no request is lost
     Move {
-        /// The group
+        /// The group, such as g1
         group: GroupId,
         /// The new leader, a node of the group
         node: NodeId,
@@ -88,13 +88,11 @@ pub(crate) async fn move_to(context: &Context, group: GroupId, node: NodeId) -> 
             "warning: the placement group does not respond, so balancing may move {group}'s leader again"
         ));
     }
-    let row = vec![
-        Cell::text(group),
-        Cell::text(done.from),
-        Cell::text(node),
-        Cell::text(done.ballot),
-        Cell::number(took.as_millis() as u64),
-    ];
-    output::print(context.format, &["group", "from", "leader", "ballot", "ms"], &[row])?;
+    let (header, took) = match context.format {
+        Format::Table => ("took", Cell::Text(output::latency(took.as_micros() as u64))),
+        Format::Json => ("ms", Cell::number(took.as_millis() as u64)),
+    };
+    let row = vec![Cell::text(group), Cell::text(done.from), Cell::text(node), Cell::text(done.ballot), took];
+    output::print(context.format, &["group", "from", "leader", "ballot", header], &[row])?;
     Ok(Exit::Done)
 }

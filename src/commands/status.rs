@@ -20,7 +20,7 @@ use crate::cli::{Context, advice, placement_status};
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct StatusArgs {
-    /// Show the queue length of every role actor instead
+    /// Show each actor's queue length instead
     #[arg(long)]
     pub actors: bool,
 }
@@ -143,7 +143,7 @@ fn erasure_line(Erasure { before, except }: Erasure) -> String {
 fn report_outages(groups: &[SurveyedGroup], reports: &ProblemReports, format: Format) -> Exit {
     let mut exit = Exit::Done;
     for (group, reason) in groups.iter().filter_map(|group| Some((group, reports.outage(group)?))) {
-        let failure = Failure::unavailable(format!("{} does not serve: {}", group.id, output::printable(&reason)));
+        let failure = Failure::unavailable(format!("{} is unavailable: {}", group.id, output::printable(&reason)));
         // A group without a date has lost nothing, so it must not be recovered.
         let hint = if group.lacks_date() { "synchronise its clocks with NTP" } else { advice::RUNBOOK };
         exit = failure.hint(hint).report(format);
@@ -197,9 +197,7 @@ fn growth_hint(placement: &SurveyedGroup, up: impl Iterator<Item = NodeId>) -> O
         return None;
     }
     let new = new.get(..missing)?.join(",");
-    Some(format!(
-        "hint: the placement group {group} survives no failure of a voter; run `drachma group member add {group} {new}`"
-    ))
+    Some(format!("hint: the placement group {group} has no redundancy; run `drachma group member add {group} {new}`"))
 }
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.

@@ -92,6 +92,11 @@ pub(crate) enum Command {
     /// Show the replicated log, or the transfers that replicas have applied
     Log(log::LogArgs),
     /// Show request rates and latencies since the last call
+    #[command(
+        after_help = "Each node counts the requests that it has answered, including rejected payments. A batch is \
+                            one request. Latencies exclude the network, refused requests and those that still wait; \
+                            `drachma bench` measures what clients see."
+    )]
     Performance,
     /// Check health, audit the books, configure, restart or upgrade
     #[command(subcommand)]

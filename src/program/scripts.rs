@@ -9,9 +9,9 @@ use drachma_formats::units;
 
 use crate::cli::level::LevelArgs;
 
-pub(crate) const RUN_EXIT_HELP: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
-                        one belongs to another payment. With --embedded or --expect, rejections are part of the scenario: 1 \
-                        only if the audit or the comparison failed.";
+pub(crate) const RUN_EXIT_HELP: &str = "Exit status: 0 all payments committed; 1 a payment was rejected; 3 an \
+    outcome is unknown; 6 an id is already used by another payment. With --embedded or --expect, rejections are part \
+    of the scenario, and 1 means that the audit or the comparison failed.";
 
 /// `drachma run`.
 #[derive(Args, Clone, Debug)]
@@ -25,27 +25,27 @@ pub(crate) struct RunArgs {
     /// Delete all data before each set (needs --embedded)
     #[arg(long)]
     pub(crate) isolate_sets: bool,
-    /// Number of rows in flight
+    /// Number of rows to send concurrently
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) clients: usize,
     /// Timeout per row; `none` retries until every row has a final outcome [default: 2s; with --embedded 60s, or 5s
     /// while too few nodes are running]
     #[arg(long, value_name = "DURATION")]
     pub(crate) deadline: Option<Deadline>,
-    /// Run id. Repeating a run under it pays only transfers that were added, and is refused if one was changed or
+    /// Run id, which makes a retry safe: a repeated run pays only new transfers, and is refused if any were changed or
     /// removed [default: a new id]
     #[arg(long, value_name = "ID", value_parser = crate::import::run_id, allow_hyphen_values = true)]
     pub(crate) run_id: Option<String>,
-    /// Continue a run that has no manifest of its rows, and confirm that none of them has changed
+    /// Resume a run whose rows the cluster has not recorded. You confirm that its files are unchanged
     #[arg(long, requires = "run_id")]
     pub(crate) adopt: bool,
     /// The options of `txn run`. They are accepted only to refer the user to that command
     #[arg(long = "ledger", alias = "column", hide = true)]
     pub(crate) import_options: Vec<String>,
-    /// Transfer type of transfers whose file has no code column
+    /// Transfer type, for files without a `code` column
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u16>)]
     pub(crate) code: u16,
-    /// Compare the results with the rows of this JSON file
+    /// Compare the results with the expected ones in this JSON file
     #[arg(long, value_name = "FILE")]
     pub(crate) expect: Option<PathBuf>,
     /// Open the shell after each set; Enter continues

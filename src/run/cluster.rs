@@ -69,8 +69,8 @@ impl RunCluster {
         };
         let local = match local {
             Err(reason) if plan.scenario.needs_control() => {
-                // With `--embedded`, the run starts its own nodes, so it needs no cluster from `drachma up`.
-                return Err(Failure::usage(format!("the file stops or starts nodes: {reason}; --embedded needs none")));
+                return Err(Failure::usage(format!("the file stops or starts nodes, but {reason}"))
+                    .hint("with --embedded, the run starts its own cluster"));
             }
             local => local.ok().map(|local| local.with_identity(plan.globals.identity.clone())),
         };
@@ -135,7 +135,7 @@ impl RunCluster {
             ClientError::Identity(_) => Failure::usage(error),
             ClientError::Protocol(_) => {
                 let origin = self.settings.origin();
-                Failure::usage(format!("{error}\nis it the cluster of {origin}? --config names another one"))
+                Failure::usage(error).hint(format!("check that {origin} describes this cluster, or pass --config"))
             }
         })
     }
@@ -199,7 +199,7 @@ impl RunCluster {
         }
         let seconds = START_TIMEOUT.as_secs();
         Err(Failure::unavailable(format!(
-            "a group with a majority of running nodes has elected no leader within {seconds} s"
+            "a group with a majority of running nodes did not elect a leader within {seconds} s"
         )))
     }
 

@@ -2,7 +2,7 @@
 //! nodes are *barriers*: they wait until all earlier rows have their responses.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -94,8 +94,8 @@ pub(super) struct Engine<'a> {
     pub(super) report: RunReport,
     stats: Stats,
     started_at: Instant,
-    // Sent, but without a response.
-    in_flight: BTreeSet<usize>,
+    // The rows without a response, and when they were sent.
+    in_flight: BTreeMap<usize, Instant>,
     /// Committed since the last audit.
     pub(super) committed: Vec<usize>,
     /// Rows without a final response since the last audit.
@@ -122,7 +122,7 @@ impl<'a> Engine<'a> {
             report,
             stats: Stats::new(),
             started_at: Instant::now(),
-            in_flight: BTreeSet::new(),
+            in_flight: BTreeMap::new(),
             committed: Vec::new(),
             open: Vec::new(),
             audit: None,
@@ -243,7 +243,7 @@ impl<'a> Engine<'a> {
                     barrier = next;
                     break;
                 };
-                self.in_flight.insert(next);
+                self.in_flight.insert(next, Instant::now());
                 let RunConnection { client, session } = self.connection();
                 let deadline = if row.level == Level::All { level_all_deadline } else { default_deadline };
                 let request = RowRequest { index: row.index, level: row.level, operation, deadline };
@@ -289,14 +289,17 @@ impl<'a> Engine<'a> {
             RowReply::Refused(_) => self.record_failed_payment(Exit::Failed),
             RowReply::Read(_) | RowReply::SessionRead(_) => {}
         }
-        let may_repeat = self.plan.may_be_rerun || row.id().is_some();
+        let is_replay = outcome.replayed && (self.plan.may_be_rerun || row.id().is_some());
+        if is_replay && outcome.name == "committed" {
+            self.stats.record_replay();
+        }
         self.print(
             &row,
             RowLine {
                 level_met: outcome.level_met.filter(|met| row.level == Level::All || !met),
                 age_us: outcome.age,
                 reason: outcome.reason,
-                replayed: (outcome.replayed && may_repeat).then_some(true),
+                replayed: is_replay.then_some(true),
                 value: outcome.value,
                 attempts: outcome.attempts,
                 latency_us: Some(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
@@ -343,9 +346,9 @@ impl<'a> Engine<'a> {
     /// was interrupted.
     fn finish(mut self, ended: Option<Result<(), Failure>>) -> exit::Outcome {
         let interrupted = ended.is_none() || self.skipped_sets;
-        for index in std::mem::take(&mut self.in_flight) {
-            self.stats.record_abandoned("unknown");
+        for (index, sent) in std::mem::take(&mut self.in_flight) {
             let row = self.plan.scenario.row(index);
+            self.stats.record_response(self.started_at.elapsed(), "unknown", row.action.writes(), sent.elapsed());
             let line = self.request_line(&row, "unknown");
             self.print(&row, line);
         }

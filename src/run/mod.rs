@@ -30,6 +30,6 @@ pub(crate) fn run(args: &RunArgs, globals: &Globals) -> exit::Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(engine::run(plan))
 }

@@ -106,7 +106,8 @@ impl RunPlan {
         let run_id = match &args.run_id {
             Some(id) => id.clone(),
             None => {
-                let random = crate::id::random().map_err(|error| Failure::failed(format!("no run id: {error}")))?;
+                let random = crate::id::random()
+                    .map_err(|error| Failure::failed(format!("cannot generate a run id: {error}")))?;
                 format!("{random:032x}{GENERATED_SUFFIX}")
             }
         };
@@ -189,9 +190,7 @@ fn read(args: &RunArgs, globals: &Globals) -> Result<Scenario, Failure> {
                     scenario.location(first),
                     scenario.location(index)
                 ));
-                return Err(
-                    failure.hint("leave out the copy. If both transfers are to be paid, put them into one file")
-                );
+                return Err(failure.hint("leave out the copy. To pay both transfers, put them into one file"));
             }
         }
     }

@@ -15,7 +15,7 @@ use drachma_formats::run_file::{Action, Row};
 use drachma_protocol::model::Reason;
 use serde::{Serialize, Serializer};
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
 use super::plan::RunPlan;
 use super::summary::Summary;
@@ -131,7 +131,11 @@ impl RunReport {
         let is_long = rows >= LONG_FILE_ROWS;
         let has_sets = plan.scenario.sets().len() > 1;
         let bar = if is_long && !plan.step && io::stderr().is_terminal() {
-            let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
+            let rate = |state: &ProgressState, out: &mut dyn std::fmt::Write| {
+                let _ = write!(out, "{}/s", output::significant(state.per_sec()));
+            };
+            let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {rate}, {eta} left")
+                .map(|style| style.with_key("rate", rate));
             ProgressBar::with_draw_target(Some(rows as u64), ProgressDrawTarget::stderr())
                 .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
         } else {
@@ -153,7 +157,7 @@ impl RunReport {
             Format::Table => {
                 writeln!(out, "{}", heading(plan))?;
                 if is_long {
-                    writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
+                    writeln!(out, "{rows} rows; successful transfers and reads are not listed")?;
                 }
                 writeln!(out)?;
                 table_header(out, has_sets)
@@ -240,7 +244,7 @@ impl RunReport {
         if format == Format::Table {
             output::remark(format!(
                 "standard output was closed before the end of the report ({error}); the run continued.\nTo see every \
-                 row, repeat it with `--run-id {}` and the same files; then no payment is made twice.",
+                 row, repeat it with `--run-id {}` and the same files; no payment is made twice.",
                 summary.run_id
             ));
         }
@@ -343,34 +347,39 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
     if format == Format::Json {
         return json(out, summary);
     }
-    let outcome = |(name, count): (&&str, &u64)| format!("{count} {}", if *name == "ok" { "read" } else { name });
+    let outcome = |(name, count): (&&str, &u64)| match *name {
+        "ok" => format!("{count} read"),
+        "committed" if summary.replayed > 0 => format!("{count} committed ({} replayed)", summary.replayed),
+        _ => format!("{count} {name}"),
+    };
     let outcomes: Vec<String> = summary.outcomes.iter().map(outcome).collect();
     let interrupted = if summary.interrupted { ", interrupted" } else { "" };
     writeln!(out, "\n{} rows: {}{interrupted}", summary.rows, outcomes.join(", "))?;
     if summary.level_not_met > 0 {
-        writeln!(out, "level not met: {} rows", summary.level_not_met)?;
+        writeln!(out, "consistency level not met: {}", count(summary.level_not_met as usize, "row"))?;
     }
     if summary.rows >= MIN_ROWS_FOR_RATES {
-        let wall = summary.wall_s;
-        let rate = summary.committed_per_s;
-        let gap = summary.longest_gap_ms;
-        writeln!(out, "{wall:.3} s, {rate:.1} committed/s, longest gap {gap:.1} ms")?;
+        let wall = output::latency((summary.wall_s * 1e6) as u64);
+        let rate = output::significant(summary.committed_per_s);
+        let gap = output::latency((summary.longest_gap_ms * 1e3) as u64);
+        writeln!(out, "{rate} committed/s in {wall}; longest time without an answer: {gap}")?;
         for (kind, latency) in [("transfer", summary.latency_us.transfer), ("balance", summary.latency_us.balance)] {
             if let Some(latency) = latency {
-                writeln!(out, "{kind}: p50 {} us, p99 {} us, max {} us", latency.p50, latency.p99, latency.max)?;
+                let [p50, p99, max] = [latency.p50, latency.p99, latency.max].map(output::latency);
+                writeln!(out, "{kind} latency: p50 {p50}, p99 {p99}, max {max}")?;
             }
         }
     }
-    let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the permission operate") };
+    let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped; it needs the permission `operate`") };
     let verdict = match audit.verdict {
         AuditVerdict::Clean => "clean",
         AuditVerdict::Incomplete => "incomplete",
         AuditVerdict::Violated => "violated",
     };
     let conserved = match audit.conserved {
-        Some(true) => "conserved",
-        Some(false) => "not conserved",
-        None => "conservation unknown",
+        Some(true) => "money is conserved",
+        Some(false) => "money is not conserved",
+        None => "totals not checked",
     };
     writeln!(
         out,
@@ -394,7 +403,7 @@ fn describe_result(line: &RowLine<'_>) -> String {
         None => describe_outcome(outcome, line.reason.as_deref()),
     };
     if line.reason == Some(Reason::ExceedsCredits.to_string()) {
-        text += " (lacks funds)";
+        text += " (insufficient funds)";
     }
     if line.replayed == Some(true) {
         text += " (replayed)";

@@ -125,8 +125,8 @@ impl Engine<'_> {
         if !self.plan.is_rehearsal() && open.len() > 0 {
             let run_id = &self.plan.row_ids.run_id;
             output::remark(format!(
-                "to pay the open rows, repeat the run with --run-id {run_id} and the same files; then nothing is paid \
-                 twice"
+                "to retry the rows without a final outcome, repeat the run with --run-id {run_id} and the same files; \
+                 nothing is paid twice"
             ));
             return Ok(open.collect());
         }

@@ -17,12 +17,13 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 pub(super) struct Stats {
     rows: u64,
     outcomes: BTreeMap<&'static str, u64>,
+    replayed: u64,
     level_not_met: u64,
     transfers: Histogram<u64>,
     balances: Histogram<u64>,
     clock: ActiveClock,
     // On the active clock.
-    last_committed: Option<Duration>,
+    last_answer: Duration,
     longest_gap: Duration,
 }
 
@@ -65,11 +66,12 @@ impl Stats {
         Stats {
             rows: 0,
             outcomes: BTreeMap::new(),
+            replayed: 0,
             level_not_met: 0,
             transfers: histogram(),
             balances: histogram(),
             clock: ActiveClock::default(),
-            last_committed: None,
+            last_answer: Duration::ZERO,
             longest_gap: Duration::ZERO,
         }
     }
@@ -89,6 +91,7 @@ impl Stats {
         self.rows += 1;
     }
 
+    /// Counts a row that was sent. If the run has stopped waiting for it, `latency` is the time until then.
     pub(super) fn record_response(
         &mut self,
         at: Duration,
@@ -102,22 +105,21 @@ impl Stats {
         let histogram = if is_transfer { &mut self.transfers } else { &mut self.balances };
         histogram.saturating_record(micros.clamp(1, LATENCY_LIMIT));
         let reading = self.clock.advance_to(at);
-        if outcome == "committed" {
-            let gap = self.last_committed.map_or(Duration::ZERO, |last| reading.saturating_sub(last));
-            self.longest_gap = self.longest_gap.max(gap);
-            self.last_committed = Some(reading);
+        // A row without an answer extends the gap, so that a stall at the end of a run counts.
+        self.longest_gap = self.longest_gap.max(reading.saturating_sub(self.last_answer));
+        if !matches!(outcome, "unknown" | "unavailable") {
+            self.last_answer = reading;
         }
+    }
+
+    /// A row that counts as committed has moved nothing, because an earlier request had done so.
+    pub(super) fn record_replay(&mut self) {
+        self.replayed += 1;
     }
 
     /// The response to a row does not satisfy its level.
     pub(super) fn record_level_missed(&mut self) {
         self.level_not_met += 1;
-    }
-
-    /// A row was sent, but its response is not awaited.
-    pub(super) fn record_abandoned(&mut self, outcome: &'static str) {
-        self.rows += 1;
-        *self.outcomes.entry(outcome).or_default() += 1;
     }
 
     pub(super) fn summary<'a>(
@@ -127,13 +129,14 @@ impl Stats {
         audit: Option<&'a AuditReport>,
     ) -> Summary<'a> {
         let wall = self.clock.reading().as_secs_f64();
-        let committed = self.outcomes.get("committed").copied().unwrap_or(0);
+        let committed = self.outcomes.get("committed").copied().unwrap_or(0) - self.replayed;
         let per_second = if wall > 0.0 { committed as f64 / wall } else { 0.0 };
         Summary {
             kind: "summary",
             run_id,
             rows: self.rows,
             outcomes: self.outcomes.clone(),
+            replayed: self.replayed,
             level_not_met: self.level_not_met,
             wall_s: rounded(wall, 1e6),
             committed_per_s: rounded(per_second, 10.0),
@@ -165,10 +168,13 @@ pub(super) struct Summary<'a> {
     pub(super) run_id: &'a str,
     pub(super) rows: u64,
     pub(super) outcomes: BTreeMap<&'static str, u64>,
+    /// The committed rows that an earlier request had already paid. The rate leaves them out.
+    pub(super) replayed: u64,
     pub(super) level_not_met: u64,
     pub(super) wall_s: f64,
     pub(super) committed_per_s: f64,
     pub(super) latency_us: Latencies,
+    /// The longest time in which rows were in flight and none got an answer.
     pub(super) longest_gap_ms: f64,
     pub(super) interrupted: bool,
     pub(super) audit: Option<&'a AuditReport>,
@@ -229,21 +235,34 @@ mod tests {
         let stats = Stats::new();
         let text = serde_json::to_string(&stats.summary("r", true, Some(&audit))).expect("fine");
         let expected = concat!(
-            r#"{"kind":"summary","run_id":"r","rows":0,"outcomes":{},"level_not_met":0,"wall_s":0.0,"committed_per_s":0.0,"#,
+            r#"{"kind":"summary","run_id":"r","rows":0,"outcomes":{},"replayed":0,"level_not_met":0,"wall_s":0.0,"committed_per_s":0.0,"#,
             r#""latency_us":{},"longest_gap_ms":0.0,"interrupted":true,"audit":{"verdict":"clean""#
         );
         assert!(text.starts_with(expected), "{text}");
     }
 
     #[test]
-    fn interrupted_rows_count_to_the_last_response() {
+    fn a_stall_at_the_end_counts_in_the_time_the_latencies_and_the_gap() {
         let mut stats = Stats::new();
-        let audit = AuditReport::default();
         stats.start(ms(10));
         stats.record_response(ms(30), "committed", true, ms(20));
-        stats.record_abandoned("unknown");
-        let summary = stats.summary("r", true, Some(&audit));
-        assert_eq!((summary.rows, summary.wall_s, summary.longest_gap_ms), (2, 0.02, 0.0));
+        stats.record_response(ms(4030), "unavailable", true, ms(4000));
+        stats.record_response(ms(10_030), "unknown", true, ms(6000));
+        let summary = stats.summary("r", true, None);
+        assert_eq!((summary.rows, summary.wall_s, summary.longest_gap_ms), (3, 10.02, 10_000.0));
+        assert_eq!(summary.latency_us.transfer.map(|quantiles| quantiles.max / 100_000), Some(60));
+    }
+
+    #[test]
+    fn replays_do_not_count_in_the_rate() {
+        let mut stats = Stats::new();
+        stats.start(ms(0));
+        for at in [500, 1000] {
+            stats.record_response(ms(at), "committed", true, ms(500));
+        }
+        stats.record_replay();
+        let summary = stats.summary("r", false, None);
+        assert_eq!((summary.outcomes["committed"], summary.replayed, summary.committed_per_s), (2, 1, 1.0));
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn status_advises_a_replacement_only_while_the_group_has_a_majority() {
     // For a moment, n1 still takes itself for the leader.
     cluster.local.kill(NodeId(3)).unwrap();
     let advice = text(&cluster.cli(&["status"]).stderr);
-    assert!(advice.contains("g1 does not serve") && !advice.contains("member replace"), "{advice}");
+    assert!(advice.contains("g1 is unavailable") && !advice.contains("member replace"), "{advice}");
 }
 
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
@@ -261,7 +261,7 @@ fn two_replicas_and_a_witness_fail_over_in_both_directions() {
     cluster.run_cli(0, "group relocate g1 n1 n2 --witness n3");
     assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 witness");
     cluster.assert_cli(2, "leader move g1 n3", "never leads");
-    cluster.assert_cli(2, "db n3", "no replica with a group's state");
+    cluster.assert_cli(2, "db n3", "no full replica of a data group");
     for node in [NodeId(1), NodeId(2)] {
         cluster.await_leadership(node);
         cluster.local.kill(node).unwrap();

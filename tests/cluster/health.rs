@@ -242,7 +242,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 
     // Two nodes are down: the majority is lost.
     monitored.local.kill(N2).unwrap();
-    monitored.await_output(3, "status", "g1 does not serve: no quorum");
+    monitored.await_output(3, "status", "g1 is unavailable: no quorum");
     monitored.await_output(3, HEALTH, "unavailable");
     monitored.await_output(3, HEALTH, "start n2; if a majority of a group's disks is lost");
     monitored.assert_reports(N1, "no_leader");
@@ -262,7 +262,7 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
         if is_linked { Ok(()) } else { Err("n1 does not reach n2".to_owned()) }
     });
     monitored.await_alerts(&[N1, N2], &[("DrachmaNotServing", "unavailable")]);
-    monitored.await_output(3, "status", "g1 does not serve: no quorum: 1 of 3 voters, without n2, n3");
+    monitored.await_output(3, "status", "g1 is unavailable: no quorum: 1 of 3 voters, without n2, n3");
     monitored.local.kill(N2).unwrap();
     data::wipe(monitored.local.data(), N2).unwrap();
     std::fs::rename(kept, data::directory(monitored.local.data(), N2)).unwrap();

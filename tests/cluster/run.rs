@@ -334,7 +334,7 @@ fn the_shell_of_a_run_controls_its_nodes_and_bench_avoids_its_accounts() {
     let lines = lines(&output);
     // The shell refuses only the fourth line, `down`, as a usage error.
     assert_eq!(statuses(&lines), [0, 0, 0, 2, 0, 0, 0], "{}", stderr(&output));
-    assert!(stderr(&output).contains("g1 is left out"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("Skipping g1"), "{}", stderr(&output));
     assert_eq!(of_kind(&lines, &["transfer across groups"])[0]["count"], 80);
     // The typed transfer changes 1 and 2. `bench` takes the last two accounts of g2 and g3 that the file does not use.
     let changed: Vec<&Value> = of_kind(&lines, &["balances"]).iter().map(|line| &line["account"]).collect();
@@ -366,7 +366,7 @@ fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
     cluster.local.kill(NodeId(2)).unwrap();
     // A run with a new run id starts even if its manifest (the record of the run that is stored in the cluster) belongs
     // to the stopped group.
-    cluster.assert_cli(3, &format!("run {file} --deadline 2s"), "to pay the open rows");
+    cluster.assert_cli(3, &format!("run {file} --deadline 2s"), "to retry the rows without a final outcome");
     cluster.assert_cli(
         3,
         &format!("run {file} --run-id january --deadline 2s"),

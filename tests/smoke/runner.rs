@@ -38,7 +38,7 @@ fn the_first_example_needs_no_further_options() {
             "1001 0 2 agree, 1 down\n",
             "6001 20 3 agree\n",
             "8 rows: 5 committed, 1 read, 1 rejected\n",
-            "audit: clean; conserved, 5 acknowledged, 0 missing, 0 doubled, 0 in doubt, 9 replicas\n",
+            "audit: clean; money is conserved, 5 acknowledged, 0 missing, 0 doubled, 0 in doubt, 9 replicas\n",
         ],
     );
 }
@@ -68,7 +68,7 @@ fn commands_work_after_every_set_and_leave_the_results_unchanged() {
             "Update, 1001, 7>",
             "# g3 on n9\n",
             // performance
-            "node kind count per s refused p50 us p99 us max us\nn",
+            "node request answered rate refused p50 p99 max\nn",
             // bench
             "\nread 120 0 ",
             "\ntransfer within a group 120 0 ",
@@ -79,7 +79,7 @@ fn commands_work_after_every_set_and_leave_the_results_unchanged() {
             // The last row, and db after it.
             "balance of 3001 g2 7\n",
             "\n1001 10 10 10\n",
-            "audit: clean; conserved, 8 acknowledged",
+            "audit: clean; money is conserved, 8 acknowledged",
         ],
     );
 }

@@ -56,7 +56,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=CLIENTS_LIMIT as u64))]
     clients: usize,
-    /// Continue a run that has no manifest of its rows, and confirm that none of them has changed
+    /// Resume a run whose rows the cluster has not recorded. You confirm that its files are unchanged
     #[arg(long, requires = "run_id")]
     adopt: bool,
 }
