@@ -47,5 +47,5 @@ func checkName(name string) error {
 	if len(name) <= 255 && validName.MatchString(name) && !strings.Contains(name, "/.") {
 		return nil
 	}
-	return invalid("a name has 1 to 255 letters, digits and -_.:=+/~, has no /., and begins with none of .:=; got %q", name)
+	return invalid(`a name has 1 to 255 letters, digits and -_.:=+/~, and must not contain "/.", or start with ".", ":" or "="; got %q`, name)
 }

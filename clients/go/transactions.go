@@ -19,7 +19,7 @@ type Receipt struct {
 // With Update, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
 //
 // The name, such as "order-4711", identifies the transaction for good. Derive it from the business event, or store it
-// before you call. It has 1 to 255 letters, digits and -_.:=+/~, and begins with none of .:=.
+// before you call. It has 1 to 255 letters, digits and -_.:=+/~, and must not start with ".", ":" or "=".
 //
 // An error is [ErrRejected], [ErrConflict], [ErrRefused] or [ErrNotFinal]. Ending ctx does not cancel the payment.
 func (c *Client) Pay(ctx context.Context, name string, payment TransactionRequest) (*Receipt, error) {

@@ -111,9 +111,9 @@ const checks = {
   },
 
   async 'the overview has the groups, and charts of what happened before it was opened'() {
-    await browser.sees('.banner', /All 2 groups serve/);
+    await browser.sees('.banner', /Both groups are available/);
     await browser.sees('.figure', /Nodes up 3 of 3/);
-    await browser.sees('[aria-label="Group g2"]', /Serving.*leader.*4 shards/);
+    await browser.sees('[aria-label="Group g2"]', /Available.*leader.*4 shards/);
     await until('a rate and a latency', async () => (await browser.texts('.idle')).length === 0);
     const rejections = async () => (await cluster.expect(200, 'GET', '/cluster?activity=600')).activity.data.reduce((sum, it) => sum + it.rejected, 0);
     await until('both rejections', async () => (await rejections()) === 2);
@@ -457,12 +457,12 @@ const checks = {
     localConsole = spawn(cluster.program, ['console', '--no-open'], { cwd: directory, stdio: ['ignore', 'pipe', 'ignore'] });
     const { value: url } = await createInterface(localConsole.stdout)[Symbol.asyncIterator]().next();
     await browser.open(url);
-    await browser.sees('.banner', /All 2 groups serve/);
+    await browser.sees('.banner', /Both groups are available/);
     const again = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ code: url.split('=')[1] }) };
     assert.equal((await fetch(new URL('v1/session', url), again)).status, 401);
     await browser.run(() => (document.body.className = 'old'));
     await browser.send('Page.reload');
-    await browser.sees('body:not(.old) .banner', /All 2 groups serve/);
+    await browser.sees('body:not(.old) .banner', /Both groups are available/);
     localConsole.kill();
     await once(localConsole, 'exit');
     await browser.sees('[role=alert]', /No response.*This page shows the state of/);
@@ -472,7 +472,7 @@ const checks = {
   async 'a dead node is told at a glance'() {
     await browser.open(`${cluster.url}/#token=${cluster.token}`);
     await cluster.command('node fail n3');
-    await browser.sees('.banner.warn', /^n3 is down g2 survives no further failure\. All 2 groups serve/);
+    await browser.sees('.banner.warn', /^n3 is down g2 has no redundancy\. Both groups are available/);
     await browser.sees('[aria-label="Group g2"] .node.bad', /n3 down/);
     await browser.sees('.warnings code', /drachma cluster health --may-stop/);
     await isUsable();
@@ -492,13 +492,13 @@ const checks = {
     });
     await browser.open('about:blank');
     await browser.open(`${cluster.url}/#token=${cluster.token}`);
-    await browser.sees('.banner.bad', /^g2 does not serve .*in doubt, waiting for g2.*n2 and n3 are down/);
+    await browser.sees('.banner.bad', /^g2 is unavailable .*in doubt, waiting for g2.*n2 and n3 are down/);
     await shoot(browser, 'in-doubt-overview');
     await isUsable();
     await visit('shards');
     await browser.sees('[aria-label=Events]', /Events are unknown/);
     await visit('in-doubt');
-    await browser.sees('tbody tr', new RegExp(`^${held.id} .* 12\\.34 EUR bank.*customer:\\d+ and 1 more leg .*g2 does not serve`));
+    await browser.sees('tbody tr', new RegExp(`^${held.id} .* 12\\.34 EUR bank.*customer:\\d+ and 1 more leg .*g2 is unavailable`));
     await shoot(browser, 'in-doubt');
     await isUsable();
     await visit(`transactions/${held.id}`);

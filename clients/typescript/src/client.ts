@@ -128,7 +128,7 @@ export class Drachma {
    * With `update`, it freezes accounts, or sets their overdraft limits and metadata; it then needs no transfers.
    *
    * @param name Identifies the transaction for good, such as `order-4711`. Derive it from the business event, or store it
-   * before you call. It has 1 to 255 letters, digits and `-_.:=+/~`, and begins with none of `.:=`.
+   * before you call. It has 1 to 255 letters, digits and `-_.:=+/~`, and must not start with `.`, `:` or `=`.
    * @throws `RejectedError` if it will never commit; `ConflictError` if the name belongs to another request;
    * `RefusedError` if the request is invalid or not allowed; `NotFinalError` if the outcome is not known.
    */

@@ -33,7 +33,8 @@ export function withHome(name: string, ledger: number, account: string): string 
 /** Throws a `RefusedError` unless a name is well-formed. */
 export function checkName(name: string): void {
   if (typeof name === "string" && name.length <= 255 && NAME.test(name) && !name.includes("/.")) return;
-  refuse("a name has 1 to 255 letters, digits and -_.:=+/~, has no /., and begins with none of .:=", name);
+  const rule = 'must not contain "/.", or start with ".", ":" or "="';
+  refuse(`a name has 1 to 255 letters, digits and -_.:=+/~, and ${rule}`, name);
 }
 
 function refuse(rule: string, value: unknown): never {

@@ -142,7 +142,7 @@ impl Literal for GivenDate {
 
 impl Literal for TxnName {
     const EXPECTED: &'static str =
-        "a name of 1 to 255 letters, digits and `-_.:=+/~` that has no `/.`, and begins with none of `.:=`";
+        "a name of 1 to 255 letters, digits and `-_.:=+/~` that does not contain `/.`, or start with `.`, `:` or `=`";
     const IS_NUMBER: bool = false;
 
     fn parse(text: &str) -> Option<TxnName> {

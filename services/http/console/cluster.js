@@ -73,9 +73,9 @@ const isDegraded = group => group.replicas.some(replica => !replica.responds);
 
 /** A group's state, as a tone and a few words. */
 export function stateOf(group) {
-  if (group.outage) return ['bad', 'Does not serve'];
-  if (isDegraded(group)) return ['warn', group.tolerates ? 'Degraded' : 'Survives no failure'];
-  return group.change ? ['info', 'Changing members'] : ['good', 'Serving'];
+  if (group.outage) return ['bad', 'Unavailable'];
+  if (isDegraded(group)) return ['warn', group.tolerates ? 'Degraded' : 'No redundancy'];
+  return group.change ? ['info', 'Changing members'] : ['good', 'Available'];
 }
 
 export function movesText({ moves }) {
@@ -90,7 +90,7 @@ export const mayBeCutOff = report => dataGroups(report).every(group => group.out
 
 const CUT_OFF = {
   status: 0,
-  title: 'No group serves, as seen from here',
+  title: 'No group is available from here',
   detail: 'This node may be cut off from the others. Shards, moves and transactions in doubt may then be outdated: compare with another node.',
 };
 
@@ -102,7 +102,7 @@ export function verdicts(report) {
   const waitedFor = unique(stuck(report).flatMap(it => it.waits_for));
   const having = (kind, items, field) => items.filter(item => report.problems.some(it => it.kind === kind && it[field] === item.id));
   const found = [
-    say('bad', out, 'does not serve', 'do not serve'),
+    say('bad', out, 'is unavailable', 'are unavailable'),
     say('bad', having('data_at_risk', report.groups, 'group'), 'may have lost data', 'may have lost data'),
     say('bad', having('memory_full', report.nodes, 'node'), 'is out of memory', 'are out of memory'),
     say('bad', having('disk_full', report.nodes, 'node'), 'has a full disk', 'have full disks'),
@@ -112,14 +112,15 @@ export function verdicts(report) {
     say('warn', report.nodes.filter(it => it.state === 'down'), 'is down', 'are down'),
     say('warn', report.nodes.filter(it => it.state === 'unreachable'), 'is unreachable from here', 'are unreachable from here'),
     say('warn', report.nodes.filter(it => it.state === 'refused'), 'has a certificate problem', 'have certificate problems'),
-    say('warn', serving.filter(it => isDegraded(it) && !it.tolerates), 'survives no further failure', 'survive no further failure'),
+    say('warn', serving.filter(it => isDegraded(it) && !it.tolerates), 'has no redundancy', 'have no redundancy'),
   ].filter(Boolean);
   const isFine = found.length === 0 && report.problems.length === 0;
   if (!isFine && found.length === 0) found.push(['warn', `${plural(report.problems.length, 'warning needs', 'warnings need')} attention`]);
   if (report.moves.length > 0) found.push(['info', movesText(report)]);
   found.push(...report.groups.filter(it => it.change).map(it => ['info', `${it.id} is ${it.change}`]));
-  const all = groups.length > 1 ? `All ${groups.length} groups serve` : `${groups[0]?.id} serves`;
-  found.push(['good', out.length ? `${serving.length} of ${plural(groups.length, 'group')} ${serving.length === 1 ? 'serves' : 'serve'}` : all]);
+  const several = groups.length === 2 ? 'Both groups' : `All ${groups.length} groups`;
+  const all = groups.length > 1 ? `${several} are available` : `${groups[0]?.id} is available`;
+  found.push(['good', out.length ? `${serving.length} of ${plural(groups.length, 'group')} ${serving.length === 1 ? 'is' : 'are'} available` : all]);
   const least = Math.min(...groups.map(it => it.tolerates));
   const survives = least ? `survives the loss of ${plural(least, 'node')}` : 'needs all its nodes';
   if (isFine) found.push(['good', `${groups.length > 1 ? (least ? 'Each' : 'At least one') : 'It'} ${survives}, and nothing needs attention`]);

@@ -32,7 +32,7 @@ function rows(report) {
     ]), 'wide'],
     ['Held by', it => list(it.held_by) || undefined],
     ['Decided by', it => it.home],
-    ['Waits for', it => it.waits_for.map(id => (serves(id) ? badge('plain', id) : badge('bad', `${id} does not serve`)))],
+    ['Waits for', it => it.waits_for.map(id => (serves(id) ? badge('plain', id) : badge('bad', `${id} is unavailable`)))],
   ], stuck(report));
 }
 

@@ -46,7 +46,7 @@ const key = () => h('.key', { 'aria-hidden': 'true' },
   [['', 'at rest'], ['planned', 'planned'], ['leaving', 'moving'], ['arriving', 'its new place']].map(([kind, text]) => h('span', h('i.shard', { class: kind }), text)));
 
 export const shards = marked => clusterPage('Shards and events', report => [
-  report.moves.length > 0 && banner('info', movesText(report), 'Shards serve while they are copied. Writes wait only during the handover.'),
+  report.moves.length > 0 && banner('info', movesText(report), 'Shards stay available while they are copied. Writes wait only during the handover.'),
   card({ title: 'Shards', note: `${count(report.shards.length)} in ${plural(dataGroups(report).length, 'group')}`, tools: key() }, map(report, 'lanes', marked)),
   moves(report),
   card({ title: 'Events' }, events(report)),

@@ -53,7 +53,9 @@ def checked_name(name: str, field: str = "name") -> str:
     if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name) and "/." not in name:
         return _plain(name)
     raise _invalid(
-        "a name has 1 to 255 letters, digits and -_.:=+/~, has no /., and begins with none of .:=", name, field
+        'a name has 1 to 255 letters, digits and -_.:=+/~, and must not contain "/.", or start with ".", ":" or "="',
+        name,
+        field,
     )
 
 
@@ -82,7 +84,9 @@ def _segment(text: object, field: str) -> str:
     """A part of a path. With a slash, or as `..`, it would lead to another resource."""
     if isinstance(text, str) and _SEGMENT.fullmatch(text):
         return _plain(text)
-    raise _invalid("a name has 1 to 255 letters, digits and -_.:=@, and begins with none of .:=@", text, field)
+    raise _invalid(
+        'a name has 1 to 255 letters, digits and -_.:=@, and must not start with ".", ":", "=" or "@"', text, field
+    )
 
 
 def transaction_path(name: str, field: str = "name") -> str:
