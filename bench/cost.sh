@@ -59,9 +59,10 @@ fi
 
 for _ in 1 2 3 4 5; do
   "$programs/drachma-bench" run transfer --embedded --groups 1 --replicas 3 --batch 1 --clients 1 \
-    --warmup 200ms --count 4000 2>/dev/null | sed -n 's/^an operation: .* \([0-9.]*\) context switches, \([0-9.]*\|uncounted\) system calls.*/\1 \2/p'
+    --warmup 200ms --count 4000 --json /dev/stdout 2>/dev/null |
+    sed -n 's/.*"context_switches":\([0-9.]*\),"system_calls":\([0-9.]*\|null\).*/\1 \2/p'
 done | awk '
-  { if (!n++ || $1 < switches) switches = $1; if ($2 != "uncounted" && (!calls || $2 < calls)) calls = $2 }
+  { if (!n++ || $1 < switches) switches = $1; if ($2 != "null" && (!calls || $2 < calls)) calls = $2 }
   END { printf "one-client context-switches %.1f\n", switches; if (calls) printf "one-client system-calls %.1f\n", calls }' >>"$found"
 grep -q system-calls "$found" || echo "skipped: counting system calls needs perf, and the right to use it (Debian: apt-get install linux-perf)"
 

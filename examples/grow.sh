@@ -69,10 +69,9 @@ kill -INT "$load" || fail "the load has ended early: $(cat load.log)"
 status=0
 wait "$load" || status=$?
 load=
-grep -E 'committed/s|audit|no response' load.txt || true
+grep -E 'committed|audit' load.txt || true
 [ "$status" = 130 ] || fail "the load has ended with status $status: $(cat load.log)"
-grep -Eq '\([1-9][0-9]* committed, 0 rejected, 0 id conflicts, 0 read, 0 unknown' load.txt || fail "transfers have failed"
-! grep -q 'no response' load.txt || fail "transfers have no response"
+grep -Eq '^[1-9][0-9,]* committed, 0 failed' load.txt || fail "transfers have failed"
 grep -q 'audit: clean' load.txt || fail "the audit of the acknowledged transfers is not clean"
 drachma cluster audit
 echo "No transfer has failed, and the audit is clean"

@@ -1,33 +1,39 @@
-//! The logical clients. Each has its own stream of a workload, and they share connections.
+//! The clients of a load. Each has its own stream of a workload, and one request at a time.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use drachma_bench::driver::WorkloadDriver;
+use drachma_bench::driver::{CompletedOperation, OperationKind, WorkloadDriver};
+use drachma_bench::http::HttpEndpoints;
 use drachma_client::Client;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
 use drachma_workload::spec::{ClientWorkload, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Amounts, Distribution, Ids, Transfers};
-use drachma_workload::{Observation, Operation, Workload, cycle, smallbank, tpcb, transfer, ycsb};
+use drachma_workload::{Observation, Operation, cycle, smallbank, tpcb, transfer, ycsb};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
 
-use crate::options::{AccountDistribution, IdKind, Mix, Options};
+use crate::arrivals::Arrivals;
+use crate::options::{AccountDistribution, IdKind, Mix, Options, Workload};
+use crate::payments::{Paid, PaymentClient};
 use crate::stats::Stats;
 
 /// How long a client waits if its next operation depends on another client's.
 const IDLE_DELAY: Duration = Duration::from_millis(1);
+/// Timers fire up to this late, which would be most of a fast request's latency. Any further delay counts.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// The first account of customers, beyond those of any data set.
 const FIRST_CUSTOMER: u128 = 1 << 40;
 
+/// The workload that the options describe. For payments, its transfers only choose the accounts.
 pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
     let hot = options.hot.unwrap_or(0);
     let hot_percent = options.hot_share.unwrap_or(90);
     match options.workload {
-        WorkloadName::Transfer => WorkloadSpec::Transfer(transfer::Settings {
-            accounts: options.accounts,
+        Workload::Payments | Workload::Transfer => WorkloadSpec::Transfer(transfer::Settings {
+            accounts: options.accounts(),
             distribution: match options.draw.unwrap_or(AccountDistribution::Uniform) {
                 AccountDistribution::Uniform => Distribution::Uniform,
                 AccountDistribution::Zipfian => Distribution::Zipfian,
@@ -50,7 +56,7 @@ pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
             pending_percent: options.pending.unwrap_or(0),
             ..transfer::Settings::default()
         }),
-        WorkloadName::Ycsb => WorkloadSpec::Ycsb(ycsb::Settings {
+        Workload::Ycsb => WorkloadSpec::Ycsb(ycsb::Settings {
             mix: match options.mix.unwrap_or(Mix::A) {
                 Mix::A => ycsb::Mix::A,
                 Mix::B => ycsb::Mix::B,
@@ -61,20 +67,21 @@ pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
             },
             records: options.records.unwrap_or(10_000),
             parts: 64,
-            clients: options.clients * options.in_flight,
+            clients: options.clients() * options.in_flight(),
             client: 0,
             prefix: "ycsb".to_owned(),
         }),
-        WorkloadName::Cycle => {
+        Workload::Cycle => {
             WorkloadSpec::Cycle(cycle::Settings { length: options.records.unwrap_or(1000), prefix: "ring".to_owned() })
         }
-        WorkloadName::Tpcb => WorkloadSpec::Tpcb(tpcb::Settings::new(options.scale.unwrap_or(10), 15)),
-        WorkloadName::Smallbank => {
+        Workload::Tpcb => WorkloadSpec::Tpcb(tpcb::Settings::new(options.scale.unwrap_or(10), 15)),
+        Workload::Smallbank => {
             let customers = options.customers.unwrap_or(1_000_000);
             let uniform = smallbank::Settings::uniform(AccountId(FIRST_CUSTOMER));
             WorkloadSpec::Smallbank(smallbank::Settings { customers, hot, hot_percent, ..uniform })
         }
-        name @ (WorkloadName::Bank | WorkloadName::Ledger) => WorkloadSpec::new(name, options.accounts),
+        Workload::Bank => WorkloadSpec::new(WorkloadName::Bank, options.accounts()),
+        Workload::Ledger => WorkloadSpec::new(WorkloadName::Ledger, options.accounts()),
     }
 }
 
@@ -116,7 +123,7 @@ impl Streams {
 /// Transfers with the current time, for ids by time.
 struct TimedTransfers(Transfers);
 
-impl Workload for TimedTransfers {
+impl drachma_workload::Workload for TimedTransfers {
     fn next(&mut self) -> Option<Operation> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         self.0.set_time(now.as_millis() as u64);
@@ -128,155 +135,207 @@ impl Workload for TimedTransfers {
     }
 }
 
-pub(crate) struct Clients {
-    shared: Arc<LoadState>,
-    clients: JoinSet<()>,
+/// Where the clients send their requests.
+pub(crate) enum Target {
+    /// Connections of the binary protocol, which the clients use in turn.
+    Binary(Vec<Client>),
+    /// Each client connects to one of the nodes.
+    Http(HttpEndpoints),
 }
 
-struct LoadState {
+pub(crate) struct Clients {
+    shared: Arc<SharedLoad>,
+    clients: JoinSet<()>,
+    operations_per_request: f64,
+}
+
+struct SharedLoad {
     driver: Arc<WorkloadDriver>,
     stats: Mutex<Stats>,
-    stop: AtomicBool,
+    schedule: Mutex<Schedule>,
+    /// Cancelled at the end of the measurement.
+    ended: CancellationToken,
+    /// Cancelled when the clients are to stop waiting for responses.
+    abandoned: CancellationToken,
 }
 
-impl LoadState {
+struct Schedule {
+    /// `None` if each client sends as fast as it can.
+    arrivals: Option<Arrivals>,
+    /// The end of the measurement.
+    end: Option<Instant>,
+    /// From this time on, not even overdue requests are sent.
+    closed_at: Option<Instant>,
+}
+
+impl SharedLoad {
     fn stats(&self) -> MutexGuard<'_, Stats> {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until the next request is due, and returns the time from which its latency counts; `None` at the end.
+    async fn next_due(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let due = self.schedule().take(now)?;
+        if due <= now {
+            return Some(due);
+        }
+        self.ended.run_until_cancelled(sleep_until(due.into())).await;
+        let is_after_end = self.schedule().end.is_some_and(|end| due >= end);
+        (!is_after_end).then(|| Instant::now().min(due + TIMER_SLACK))
+    }
+}
+
+impl Schedule {
+    fn take(&mut self, now: Instant) -> Option<Instant> {
+        match &mut self.arrivals {
+            _ if self.closed_at.is_some_and(|closed_at| now >= closed_at) => None,
+            Some(arrivals) => arrivals.take(self.end),
+            None => self.end.is_none().then_some(now),
+        }
     }
 }
 
 impl Clients {
-    /// Starts the clients one after the other within the ramp-up. They use the `connections` in turn.
-    pub(crate) fn start(options: &Options, seed: u64, driver: &Arc<WorkloadDriver>, connections: &[Client]) -> Clients {
-        let keeps_transfers = options.workload == WorkloadName::Ledger;
-        let stats = Mutex::new(Stats::new(keeps_transfers));
-        let stop = AtomicBool::new(false);
-        let shared = Arc::new(LoadState { driver: driver.clone(), stats, stop });
+    /// Starts the load, which grows to its full size during the ramp-up.
+    pub(crate) fn start(options: &Options, seed: u64, driver: &Arc<WorkloadDriver>, target: &Target) -> Clients {
         let mut streams = Streams::new(driver.clone(), seed);
         // A client with several requests in flight is simulated by several clients with one each.
-        let lanes = options.clients * options.in_flight;
-        let requests = options.rate.map(|rate| rate as f64 / options.batch() as f64);
-        let mean = requests.map(|rate| Duration::from_secs_f64(lanes as f64 / rate));
-        let mut clients = JoinSet::new();
-        for (lane, client) in (0..lanes).zip(connections.iter().cycle()) {
-            let start_delay = options.ramp_up.mul_f64(lane as f64 / lanes as f64);
-            let arrivals =
-                mean.map(|mean| Arrivals { mean, next: Instant::now() + start_delay, rng: streams.rng.fork() });
-            let lane = Lane { shared: shared.clone(), client: client.clone(), generator: streams.next(), arrivals };
-            clients.spawn(async move {
-                sleep(start_delay).await;
-                lane.run().await;
+        let count = options.clients() * options.in_flight();
+        let mut senders = Vec::new();
+        for number in 0..count {
+            let generator = streams.next();
+            senders.push(match target {
+                Target::Binary(connections) => {
+                    Sender::Binary { client: connections[number as usize % connections.len()].clone(), generator }
+                }
+                Target::Http(endpoints) => {
+                    let client = PaymentClient::new(endpoints, number, options.deadline, streams.rng.next_u64());
+                    Sender::Http { client: Box::new(client), generator }
+                }
             });
         }
-        Clients { shared, clients }
+
+        let now = Instant::now();
+        let mut stats = Stats::new(now);
+        stats.transfers = (options.workload == Workload::Ledger).then(Vec::new);
+        let operations_per_request = options.operations_per_request();
+        let arrivals = options
+            .rate
+            .map(|rate| Arrivals::new(now, options.ramp_up, rate as f64 / operations_per_request, streams.rng.fork()));
+        // Without a rate, the load grows with the number of clients.
+        let ramp_up = if arrivals.is_some() { Duration::ZERO } else { options.ramp_up };
+        let shared = Arc::new(SharedLoad {
+            driver: driver.clone(),
+            stats: Mutex::new(stats),
+            schedule: Mutex::new(Schedule { arrivals, end: None, closed_at: None }),
+            ended: CancellationToken::new(),
+            abandoned: CancellationToken::new(),
+        });
+        let mut clients = JoinSet::new();
+        for (number, sender) in senders.into_iter().enumerate() {
+            clients.spawn(sender.run(shared.clone(), ramp_up.mul_f64(number as f64 / count as f64)));
+        }
+        Clients { shared, clients, operations_per_request }
     }
 
     pub(crate) fn stats(&self) -> MutexGuard<'_, Stats> {
         self.shared.stats()
     }
 
-    /// The final results. Clients that are still waiting for a response are aborted.
-    pub(crate) async fn into_stats(mut self) -> Stats {
-        self.clients.shutdown().await;
-        let stats = &mut *self.shared.stats();
-        std::mem::replace(stats, Stats::new(false))
-    }
-
-    /// Lets every client finish its operation; returns how many have not within `grace_period`.
-    pub(crate) async fn stop(&mut self, grace_period: Duration) -> usize {
-        self.shared.stop.store(true, Ordering::Relaxed);
-        let all = async { while self.clients.join_next().await.is_some() {} };
-        let _ = timeout(grace_period, all).await;
-        self.clients.len()
-    }
-}
-
-/// An open-loop Poisson process: requests arrive independently of the response times, which avoids coordinated
-/// omission.
-struct Arrivals {
-    mean: Duration,
-    next: Instant,
-    rng: Rng,
-}
-
-impl Arrivals {
-    /// Waits for the next request; returns its arrival time, which is in the past if the last response came late.
-    async fn arrival(&mut self) -> Instant {
-        let due = self.next;
-        // Draw an exponentially distributed gap from a uniform number in (0, 1].
-        let uniform = ((self.rng.next_u64() >> 11) + 1) as f64 / (1u64 << 53) as f64;
-        self.next += self.mean.mul_f64(-uniform.ln());
-        if due <= Instant::now() {
-            return due;
+    /// Ends the measurement. The clients finish their requests, and send overdue ones for up to `grace_period`.
+    pub(crate) fn end(&self, grace_period: Duration) {
+        let now = Instant::now();
+        let mut schedule = self.shared.schedule();
+        schedule.closed_at = Some(now + grace_period);
+        if schedule.end.is_none() {
+            schedule.end = Some(now);
+            self.stats().end(now);
+            self.shared.ended.cancel();
         }
-        sleep_until(due.into()).await;
-        // A delay of the timer is not the cluster's fault.
-        Instant::now()
+    }
+
+    /// Waits for up to `limit`, and returns whether all clients have stopped.
+    pub(crate) async fn have_stopped_within(&mut self, limit: Duration) -> bool {
+        timeout(limit, async { while self.clients.join_next().await.is_some() {} }).await.is_ok()
+    }
+
+    /// Stops the clients now, and returns the results. Open requests count as unknown, and overdue ones as unsent.
+    pub(crate) async fn into_stats(mut self) -> Stats {
+        self.end(Duration::ZERO);
+        self.shared.abandoned.cancel();
+        while self.clients.join_next().await.is_some() {}
+        let now = Instant::now();
+        let backlog = match &*self.shared.schedule() {
+            Schedule { arrivals: Some(arrivals), end: Some(end), .. } => arrivals.backlog(*end),
+            _ => Vec::new(),
+        };
+        let mut stats = std::mem::replace(&mut *self.shared.stats(), Stats::new(now));
+        stats.finish(&backlog, self.operations_per_request, now);
+        stats.settle_replays();
+        stats
     }
 }
 
 /// A client with one request at a time.
-struct Lane {
-    shared: Arc<LoadState>,
-    client: Client,
-    generator: ClientWorkload,
-    arrivals: Option<Arrivals>,
+enum Sender {
+    Binary { client: Client, generator: ClientWorkload },
+    Http { client: Box<PaymentClient>, generator: ClientWorkload },
 }
 
-impl Lane {
-    async fn run(mut self) {
-        while !self.shared.stop.load(Ordering::Relaxed) {
-            let due = match &mut self.arrivals {
-                Some(arrivals) => Some(arrivals.arrival().await),
-                None => None,
+impl Sender {
+    async fn run(mut self, load: Arc<SharedLoad>, start_delay: Duration) {
+        load.ended.run_until_cancelled(sleep(start_delay)).await;
+        while let Some(due) = load.next_due().await {
+            let Some(done) = self.send(&load).await else {
+                sleep(IDLE_DELAY).await;
+                continue;
             };
-            match self.shared.driver.next(&mut self.generator, &self.client, None).await {
-                None => sleep(IDLE_DELAY).await,
-                Some(done) => {
-                    let took = due.map_or(done.latency, |due| due.elapsed());
-                    self.shared.stats().add(done, took);
-                }
+            load.stats().add(done, due, Instant::now());
+            // A request that fails at once never waits, so it would keep all other tasks from running.
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Sends one request; `None` if the workload has none at the moment.
+    async fn send(&mut self, load: &SharedLoad) -> Option<CompletedOperation> {
+        match self {
+            Sender::Binary { client, generator } => {
+                load.driver.next_until(generator, client, None, load.abandoned.cancelled()).await
             }
+            // Boxed, because there may be 100,000 clients of the other kind.
+            Sender::Http { client, generator } => Box::pin(pay(client, generator, load)).await,
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_latency_of_a_delayed_request_counts_from_when_it_was_due() {
-        let mean = Duration::from_micros(10);
-        let mut arrivals = Arrivals { mean, next: Instant::now(), rng: Rng::new(1) };
-        let begun = arrivals.arrival().await;
-        let stalled = Duration::from_millis(50);
-        std::thread::sleep(stalled);
-        let waited: Vec<Duration> = {
-            let mut waited = Vec::new();
-            for _ in 0..1000 {
-                waited.push(arrivals.arrival().await.elapsed());
-            }
-            waited
-        };
-        assert!(begun.elapsed() >= stalled && waited[0] >= stalled * 9 / 10, "{:?}", waited[0]);
-        // About a thousand requests arrived within ten milliseconds, all of them during the stall.
-        assert!(waited.iter().all(|waited| *waited >= stalled / 2), "{:?}", waited.iter().min());
+/// Makes a payment for each of the generator's next transfers.
+async fn pay(
+    client: &mut PaymentClient,
+    generator: &mut ClientWorkload,
+    load: &SharedLoad,
+) -> Option<CompletedOperation> {
+    let ClientWorkload::Accounts(generator) = generator else { return None };
+    let Operation::Transfers(transfers) = generator.next()? else { return None };
+    let index = |AccountId(id)| id as u64 - 1;
+    let pairs: Vec<[u64; 2]> = transfers.iter().map(|transfer| [transfer.debit, transfer.credit].map(index)).collect();
+    let started_at = Instant::now();
+    let Paid { counts, acknowledged } = client.pay(&pairs, load.abandoned.cancelled()).await;
+    let latency = started_at.elapsed();
+    let mut stats = load.stats();
+    for key in acknowledged {
+        stats.acknowledge(|| key.for_audit(load.driver.map()));
     }
-
-    #[test]
-    fn the_intervals_of_arrivals_have_their_mean() {
-        let mut arrivals = Arrivals { mean: Duration::from_millis(1), next: Instant::now(), rng: Rng::new(7) };
-        let begun = arrivals.next;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        // Start in the past, so that no arrival has to be awaited.
-        arrivals.next -= Duration::from_secs(60);
-        runtime.block_on(async {
-            for _ in 0..20_000 {
-                arrivals.arrival().await;
-            }
-        });
-        let passed = (arrivals.next + Duration::from_secs(60)) - begun;
-        assert!((19.5..20.5).contains(&passed.as_secs_f64()), "{passed:?}");
-    }
+    Some(CompletedOperation {
+        kind: OperationKind::Payment,
+        groups: 0,
+        latency,
+        counts,
+        observed: None,
+        violation: None,
+    })
 }

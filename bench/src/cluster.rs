@@ -9,28 +9,32 @@ use std::time::Duration;
 use drachma::cli;
 use drachma::cli::exit::Failure;
 use drachma::cli::globals::Globals;
-use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
+use drachma::cli::output::remark;
+use drachma::local::{LocalCluster, LocalOptions, temporary_directory, tls};
 use drachma_admin::audit::OpeningBalances;
+use drachma_bench::driver::cause_of;
 use drachma_bench::http::HttpEndpoints;
-use drachma_client::{Client, ClientError, Identity, Options as ClientOptions};
+use drachma_client::{Client, ClientError, Identity, Options as ClientOptions, Status};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
-use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
-use drachma_tls::{AllowedKeys, NewUser, USER_DAYS};
+use drachma_protocol::model::{CreateResult, Flags, NewAccount, Permission, UserRole};
+use drachma_tls::{AllowedKeys, NewUser, Token, USER_DAYS};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::options::{FIRST_RUN, Options};
-use crate::result::StoredCounts;
+use crate::options::{FIRST_RUN, Options, Workload};
 
 /// How long nodes may take to start and to elect leaders.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(10);
-/// How long a node may take to report its state.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The initial balance of an account in a new cluster: more than any run spends.
-const BALANCE: u64 = 1_000_000_000_000_000;
+pub(crate) const BALANCE: u64 = 1_000_000_000_000_000;
+
+/// What to do if a user lacks a right.
+pub(crate) const RIGHTS_HINT: &str =
+    "use the owner's identity, or name a user with the roles `operator` and `manager` with --identity";
+/// The `[placement]` of most clusters.
+pub(crate) const BY_HASH: &str = "mode = \"hash\"";
 
 /// The environment variable that names another build for the nodes, with the same formats.
 const OTHER_NODE: &str = "DRACHMA_BENCH_NODE";
@@ -43,6 +47,14 @@ pub(crate) struct Cluster {
     deadline: Duration,
     _detached: Option<Detached>,
     _directory: Option<TempDir>,
+}
+
+/// How clients reach a new cluster.
+#[derive(Clone, Copy)]
+enum Access {
+    Binary(TlsMode),
+    /// Also over HTTP, which needs TLS.
+    Http,
 }
 
 /// The data directory of detached nodes. Dropping it stops them, whichever command has started them.
@@ -61,17 +73,50 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub(crate) async fn open(options: &Options) -> Result<Cluster, Failure> {
-        if options.embedded {
-            let tls = if options.tls { TlsMode::Required } else { TlsMode::Off };
-            let cluster = Cluster::start(options.groups, options.replicas, options.accounts, options.data.clone(), tls);
-            return Ok(Cluster { deadline: options.deadline, ..cluster.await? });
+        if !options.embedded {
+            let cluster = Cluster::running(&globals(options))?;
+            return Ok(Cluster { deadline: options.deadline, ..cluster });
         }
-        let globals =
-            Globals { config: options.config.clone(), identity: options.identity.clone(), ..Globals::default() };
-        let cluster = Cluster::running(&globals)?;
-        let endpoints =
-            if options.endpoints.is_empty() { cluster.endpoints.clone() } else { options.endpoints.clone() };
-        Ok(Cluster { endpoints, deadline: options.deadline, ..cluster })
+        let Options { groups, replicas, .. } = *options;
+        let data = options.data.clone();
+        let cluster = if options.workload == Workload::Payments {
+            // Payments use named accounts, so it needs no raw ones.
+            let configuration = configuration(groups, replicas, 0, BY_HASH);
+            Cluster::launch(&configuration, data, Access::Http, embedded_options()).await?
+        } else {
+            let tls = if options.tls { TlsMode::Required } else { TlsMode::Off };
+            let accounts = if options.workload == Workload::Transfer { options.accounts() } else { 0 };
+            Cluster::start(groups, replicas, accounts, data, tls).await?
+        };
+        Ok(Cluster { deadline: options.deadline, ..cluster })
+    }
+
+    /// The cluster's HTTP API.
+    ///
+    /// # Errors
+    /// If its addresses are unknown, or there is no token.
+    pub(crate) fn http(&self, options: &Options) -> Result<HttpEndpoints, Failure> {
+        if let Some(local) = &self.local {
+            return HttpEndpoints::of(local);
+        }
+        let globals = globals(options);
+        let settings = cli::settings(&globals)?;
+        let data = cli::data_dir(&globals, &settings);
+        let directory = tls::directory(&settings, &data);
+        let urls = if options.url.is_empty() {
+            // `drachma up` chooses ports if the configuration has none.
+            let started = LocalCluster::attach(settings.clone(), data);
+            started.map_or_else(|_| configured_urls(&settings), |local| local.http_urls())
+        } else {
+            options.url.clone()
+        };
+        if urls.is_empty() {
+            let hint = "name its servers with --url. A cluster serves HTTP only if it has [tls]";
+            return Err(Failure::usage("the cluster has no known HTTP address").hint(hint));
+        }
+        let token = Token::load(options.token_file.as_ref().unwrap_or(&directory.owner_token()))
+            .map_err(|error| Failure::usage(error).hint("name a file with a token with --token-file"))?;
+        HttpEndpoints::new(&urls, &token, options.ca.as_ref().unwrap_or(&directory.identity("ca")))
     }
 
     /// The running cluster of a configuration.
@@ -82,7 +127,7 @@ impl Cluster {
         let settings = cli::current_settings(globals, &cli::settings(globals)?);
         Ok(Cluster {
             local: None,
-            endpoints: settings.seeds(None),
+            endpoints: if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() },
             identity: cli::identity(globals, &settings),
             deadline: DEADLINE,
             _detached: None,
@@ -101,7 +146,7 @@ impl Cluster {
         data: Option<PathBuf>,
         tls: TlsMode,
     ) -> Result<Cluster, Failure> {
-        Cluster::of(&configuration(groups, replicas, accounts, "mode = \"hash\""), data, tls).await
+        Cluster::of(&configuration(groups, replicas, accounts, BY_HASH), data, tls).await
     }
 
     /// Starts a cluster with this [`configuration`].
@@ -109,7 +154,7 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub(crate) async fn of(configuration: &str, data: Option<PathBuf>, tls: TlsMode) -> Result<Cluster, Failure> {
-        Cluster::launch(configuration, data, tls, false, embedded_options()).await
+        Cluster::launch(configuration, data, Access::Binary(tls), embedded_options()).await
     }
 
     /// Starts a cluster that serves HTTP, and so has TLS. It has as many named accounts as raw ones.
@@ -136,20 +181,23 @@ impl Cluster {
         accounts: u64,
         data: Option<PathBuf>,
     ) -> Result<(Cluster, HttpEndpoints), Failure> {
-        let configuration = configuration(groups, replicas, accounts, "mode = \"hash\"");
-        let mut cluster = Cluster::launch(&configuration, data, TlsMode::Required, true, options).await?;
+        let configuration = configuration(groups, replicas, accounts, BY_HASH);
+        let mut cluster = Cluster::launch(&configuration, data, Access::Http, options).await?;
         let site = HttpEndpoints::of(cluster.local()?)?;
-        site.open_accounts(accounts, BALANCE).await.map_err(Failure::failed)?;
+        site.open_accounts(accounts, BALANCE).await?;
         Ok((cluster, site))
     }
 
     async fn launch(
         configuration: &str,
         data: Option<PathBuf>,
-        tls: TlsMode,
-        http: bool,
+        access: Access,
         options: LocalOptions,
     ) -> Result<Cluster, Failure> {
+        let tls = match access {
+            Access::Binary(tls) => tls,
+            Access::Http => TlsMode::Required,
+        };
         let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
         let directory = if data.is_none() { Some(temporary_directory()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(data);
@@ -157,14 +205,12 @@ impl Cluster {
         let is_detached = !options.owned;
         let mut local = LocalCluster::create(settings, path, options)?;
         let detached = is_detached.then(|| Detached(local.data().to_owned()));
-        if http {
+        if matches!(access, Access::Http) {
             local.enable_http()?;
         }
         if is_on_tmpfs(local.data()) {
             let path = local.data().display();
-            eprintln!(
-                "warning: {path} is in memory, where syncs cost nothing; choose a directory on a disk with --data"
-            );
+            remark(format!("warning: {path} is in memory, where a sync costs nothing; choose a disk with --data"));
         }
         // Flushes what other programs have written, so that the nodes' syncs need not wait for it.
         rustix::fs::syncfs(File::open(local.data())?).map_err(std::io::Error::from)?;
@@ -201,6 +247,15 @@ impl Cluster {
                 self.endpoints[0]
             )),
         })
+    }
+
+    /// Whether the load generator has started it.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.local.is_some()
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.local.as_ref().is_some_and(|local| is_on_tmpfs(local.data()))
     }
 
     fn local(&mut self) -> Result<&mut LocalCluster, Failure> {
@@ -246,6 +301,45 @@ impl Cluster {
     pub(crate) fn opening(&self) -> Option<OpeningBalances> {
         let settings = self.local.as_ref()?.settings();
         Some(OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() })
+    }
+}
+
+/// Where the options say that the running cluster is.
+fn globals(options: &Options) -> Globals {
+    // These are not the defaults of their options, which `--embedded` would refuse.
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let mut endpoints = options.endpoints.clone();
+    if let Some(list) = variable("DRACHMA_ENDPOINTS").filter(|_| endpoints.is_empty()) {
+        endpoints = list.split(',').map(str::to_owned).collect();
+    }
+    let identity = options.identity.clone().or_else(|| variable("DRACHMA_IDENTITY").map(PathBuf::from));
+    Globals { config: options.config.clone(), endpoints, identity, ..Globals::default() }
+}
+
+/// The URLs of a configuration's nodes: each has the host of the node's address, and the port on which it serves HTTP.
+fn configured_urls(settings: &Settings) -> Vec<String> {
+    let scheme = if settings.has_https() { "https" } else { "http" };
+    let url = |node| {
+        let (host, _) = settings.node_address(node)?.rsplit_once(':')?;
+        let listening = settings.http_address(node)?;
+        let (_, port) = listening.rsplit_once(':')?;
+        Some(format!("{scheme}://{host}:{port}"))
+    };
+    settings.nodes().iter().filter_map(|node| url(node.id)).collect()
+}
+
+/// Checks that the user may describe and audit the cluster, so that a measurement does not fail at its end.
+///
+/// # Errors
+/// If it may not.
+pub(crate) async fn check_rights(client: &Client) -> Result<(), Failure> {
+    let grant = client.grant(DEADLINE).await.map_err(Failure::unavailable)?;
+    match grant.user() {
+        Some(user) if !grant.has(Permission::Operate) => {
+            Err(Failure::failed(format!("the user {user} lacks the role `operator`, which the audit needs"))
+                .hint(RIGHTS_HINT))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -316,39 +410,20 @@ pub(crate) async fn ensure_accounts(client: &Client, count: u64) -> Result<(), F
         };
         let accounts: Vec<NewAccount> = ids.map(account).collect();
         for (account, created) in accounts.iter().zip(client.create_accounts(&accounts, None).await) {
-            match created {
+            let cannot_create = |cause: &str| format!("cannot create account {}: {cause}", account.id);
+            let fewer = "use fewer accounts with --accounts, or a temporary cluster with --embedded";
+            return Err(match created {
                 Ok(CreateResult::Moved) => {
-                    let failure = Failure::unavailable(format!("no group of this cluster owns account {}", account.id));
-                    return Err(
-                        failure.hint("use fewer accounts with --accounts, or a temporary cluster with --embedded")
-                    );
+                    Failure::usage(cannot_create("no group of this cluster owns it")).hint(fewer)
                 }
-                Err(status) => {
-                    let reason = format!("cannot create account {}: {status:?}", account.id);
-                    return Err(Failure::unavailable(format!("{reason}; --accounts sets how many are needed")));
-                }
-                Ok(_) => {}
-            }
+                Ok(CreateResult::Limit) => Failure::failed(cannot_create("its group is full")).hint(fewer),
+                Ok(_) => continue,
+                Err(Status::Denied) => Failure::failed(cannot_create("the user may not do that")).hint(RIGHTS_HINT),
+                Err(status) => Failure::unavailable(cannot_create(&cause_of(client, status))),
+            });
         }
     }
     Ok(())
-}
-
-/// The numbers of ids, accounts and keys stored before a measurement, over all groups.
-pub(crate) async fn count_stored(client: &Client) -> StoredCounts {
-    let mut sums = StoredCounts::default();
-    for group in client.map().groups {
-        for node in group.nodes {
-            let call = OperatorCall::Totals(NoArguments {});
-            if let Ok(OperatorAnswer::Totals(Totals { ids, accounts, keys, .. })) =
-                client.operator(node, group.group, call, RESPONSE_TIMEOUT).await
-            {
-                sums = StoredCounts { ids: sums.ids + ids, accounts: sums.accounts + accounts, keys: sums.keys + keys };
-                break;
-            }
-        }
-    }
-    sums
 }
 
 #[cfg(test)]
@@ -358,8 +433,8 @@ mod tests {
     #[test]
     fn a_cluster_of_its_own_has_the_groups_and_replicas_that_were_asked_for() {
         for (groups, replicas) in [(1, 1), (1, 3), (3, 3), (2, 5), (64, 7)] {
-            let settings = Settings::parse(&configuration(groups, replicas, 10, "mode = \"hash\""), "a test")
-                .expect("it is valid");
+            let settings =
+                Settings::parse(&configuration(groups, replicas, 10, BY_HASH), "a test").expect("it is valid");
             let found = (settings.groups().len() as u64, settings.nodes().len() as u64);
             assert_eq!(found, (groups, groups * replicas));
             let mut memory = settings.memory();

@@ -32,30 +32,26 @@ struct NodeUsage {
     process: Option<u32>,
     used: Option<ProcessUsage>,
     syncs: u64,
-    /// Known chosen entries, over all its groups.
-    slots: u64,
+    /// In microseconds.
+    uptime: u64,
 }
 
 /// The resources used per operation.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct Cost {
-    pub(crate) cpu_us: f64,
-    pub(crate) user_us: f64,
-    pub(crate) system_us: f64,
+    /// The processor time of all nodes; `None` unless each was on this machine, and responded before and after.
+    pub(crate) nodes_cpu_us: Option<f64>,
+    pub(crate) generator_cpu_us: f64,
+    /// Those of all `processes`.
     pub(crate) context_switches: f64,
     /// `None` if they could not be counted.
     pub(crate) system_calls: Option<f64>,
-    pub(crate) syncs: f64,
-    pub(crate) slots_per_sync: f64,
+    /// The syncs of all nodes' logs; `None` unless each node responded before and after.
+    pub(crate) syncs: Option<f64>,
+    /// The log entries of all groups.
+    pub(crate) entries: f64,
     /// By process: `client`, or a node's name.
     pub(crate) processes: BTreeMap<String, ProcessCost>,
-}
-
-impl Cost {
-    /// The CPU time of these nodes together, in microseconds.
-    pub(crate) fn of_nodes(&self, nodes: impl Iterator<Item = NodeId>) -> f64 {
-        nodes.filter_map(|node| self.processes.get(&node.to_string())).map(|cost| cost.user_us + cost.system_us).sum()
-    }
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -70,40 +66,49 @@ pub(crate) struct ProcessCost {
 /// The resources used by all processes at one moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UsageSnapshot {
-    nodes: BTreeMap<NodeId, NodeUsage>,
+    /// `None` for a node that has not responded.
+    nodes: BTreeMap<NodeId, Option<NodeUsage>>,
+    /// The length of each group's log.
+    entries: BTreeMap<GroupId, u64>,
     own: ProcessUsage,
 }
 
 impl UsageSnapshot {
-    /// The current state. Nodes that do not respond are omitted.
     pub(crate) async fn now(client: &Client) -> UsageSnapshot {
-        let mut spent = UsageSnapshot { nodes: BTreeMap::new(), own: process_usage("self").unwrap_or_default() };
+        let mut snapshot = UsageSnapshot { own: process_usage("self").unwrap_or_default(), ..UsageSnapshot::default() };
         let map = client.map();
-        for node in map.nodes.iter().map(|known| known.node) {
-            let call = OperatorCall::NodeStatus(NoArguments {});
-            let Ok(OperatorAnswer::NodeStatus(status)) =
-                client.operator(node, GroupId::NONE, call, RESPONSE_TIMEOUT).await
-            else {
-                continue;
-            };
-            let syncs = status.counters.iter().find(|counter| counter.name == "log_syncs");
-            let mut slots = 0;
-            for group in map.groups.iter().filter(|group| group.nodes.contains(&node)) {
-                let call = OperatorCall::ReplicaStatus(NoArguments {});
-                if let Ok(OperatorAnswer::ReplicaStatus(replica)) =
-                    client.operator(node, group.group, call, RESPONSE_TIMEOUT).await
-                {
-                    slots += replica.chosen.0;
-                }
-            }
-            // A node on another machine reports a process id that may belong to another program here.
-            let process = Some(status.process).filter(|process| is_node(*process, node));
-            let used = process.and_then(|process| process_usage(&process.to_string()));
-            spent
-                .nodes
-                .insert(node, NodeUsage { process, used, syncs: syncs.map_or(0, |counter| counter.value), slots });
+        let mut calls = Vec::new();
+        for known in &map.nodes {
+            snapshot.nodes.insert(known.node, None);
+            calls.push((known.node, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {})));
         }
-        spent
+        for group in &map.groups {
+            calls.extend(
+                group.nodes.iter().map(|node| (*node, group.group, OperatorCall::ReplicaStatus(NoArguments {}))),
+            );
+        }
+        let answers = client.operators(calls.clone(), RESPONSE_TIMEOUT).await;
+        for ((node, group, _), answer) in calls.into_iter().zip(answers) {
+            match answer {
+                Ok(OperatorAnswer::NodeStatus(status)) => {
+                    let syncs = status.counters.iter().find(|counter| counter.name == "log_syncs");
+                    let process = Some(status.process).filter(|process| is_node(*process, node));
+                    let usage = NodeUsage {
+                        process,
+                        used: process.and_then(|process| process_usage(&process.to_string())),
+                        syncs: syncs.map_or(0, |counter| counter.value),
+                        uptime: status.uptime,
+                    };
+                    snapshot.nodes.insert(node, Some(usage));
+                }
+                Ok(OperatorAnswer::ReplicaStatus(replica)) => {
+                    let entries = snapshot.entries.entry(group).or_default();
+                    *entries = replica.chosen.0.max(*entries);
+                }
+                _ => {}
+            }
+        }
+        snapshot
     }
 
     /// The measured processes: this one, and those of the nodes on this machine.
@@ -112,35 +117,38 @@ impl UsageSnapshot {
     }
 
     pub(crate) fn node_processes(&self) -> impl Iterator<Item = u32> {
-        self.nodes.values().filter_map(|node| node.process)
+        self.nodes.values().flatten().filter_map(|node| node.process)
     }
 
     /// The resources used since `before`, per operation. `calls` are the system calls, if they were counted.
     pub(crate) fn since(&self, before: &UsageSnapshot, calls: Option<u64>, operations: u64) -> Cost {
         let per = |count: u64| (count as f64 / operations.max(1) as f64 * 1e6).round() / 1e6;
-        let mut all = self.own.since(&before.own);
-        let mut syncs = 0;
-        let mut slots = 0;
-        let mut processes = BTreeMap::from([(CLIENT.to_owned(), all.per(&per))]);
+        let own = self.own.since(&before.own);
+        let mut processes = BTreeMap::from([(CLIENT.to_owned(), own.per(&per))]);
+        let mut switches = own.switches;
+        let mut nodes_cpu = Some(0);
+        let mut syncs = Some(0);
         for (id, node) in &self.nodes {
-            let Some(earlier) = before.nodes.get(id) else { continue };
+            let both = node.zip(before.nodes.get(id).copied().flatten());
             // The counts of a restarted node began at zero.
-            syncs += node.syncs.saturating_sub(earlier.syncs);
-            slots += node.slots.saturating_sub(earlier.slots);
-            if let (Some(used), Some(earlier)) = (node.used, earlier.used) {
-                let used = used.since(&earlier);
+            let both = both.filter(|(now, earlier)| now.process == earlier.process && now.uptime >= earlier.uptime);
+            syncs = syncs.zip(both).map(|(sum, (now, earlier))| sum + now.syncs.saturating_sub(earlier.syncs));
+            let used = both.and_then(|(now, earlier)| Some(now.used?.since(&earlier.used?)));
+            nodes_cpu = nodes_cpu.zip(used).map(|(sum, used)| sum + used.cpu());
+            if let Some(used) = used {
                 processes.insert(id.to_string(), used.per(&per));
-                all = all.and(&used);
+                switches += used.switches;
             }
         }
+        let new_entries =
+            |(group, entries): (&GroupId, &u64)| Some(entries.saturating_sub(*before.entries.get(group)?));
         Cost {
-            cpu_us: per(all.user + all.system),
-            user_us: per(all.user),
-            system_us: per(all.system),
-            context_switches: per(all.switches),
+            nodes_cpu_us: nodes_cpu.map(per),
+            generator_cpu_us: per(own.cpu()),
+            context_switches: per(switches),
             system_calls: calls.map(per),
-            syncs: per(syncs),
-            slots_per_sync: (slots as f64 / syncs.max(1) as f64 * 100.0).round() / 100.0,
+            syncs: syncs.map(per),
+            entries: per(self.entries.iter().filter_map(new_entries).sum()),
             processes,
         }
     }
@@ -156,13 +164,9 @@ impl ProcessUsage {
         }
     }
 
-    fn and(&self, other: &ProcessUsage) -> ProcessUsage {
-        ProcessUsage {
-            user: self.user + other.user,
-            system: self.system + other.system,
-            switches: self.switches + other.switches,
-            memory: self.memory + other.memory,
-        }
+    /// The processor time in microseconds.
+    pub(crate) fn cpu(&self) -> u64 {
+        self.user + self.system
     }
 
     fn per(&self, per: &impl Fn(u64) -> f64) -> ProcessCost {
@@ -176,7 +180,7 @@ impl ProcessUsage {
 }
 
 /// Whether a process on this machine is that node. Nodes on other machines may have the same process ids.
-fn is_node(process: u32, node: NodeId) -> bool {
+pub(crate) fn is_node(process: u32, node: NodeId) -> bool {
     let line = std::fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
     let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
     let id = node.to_string();
@@ -245,20 +249,31 @@ mod tests {
         assert!(!is_node(std::process::id(), NodeId(1)) && process_usage("nobody").is_none());
     }
 
+    /// A snapshot of two nodes, of which only the first does any work.
+    fn snapshot(user: u64, syncs: u64, entries: u64) -> UsageSnapshot {
+        let used = Some(ProcessUsage { user, ..ProcessUsage::default() });
+        let busy = NodeUsage { process: Some(7), used, syncs, uptime: user };
+        let idle = NodeUsage { process: Some(8), used: Some(ProcessUsage::default()), ..NodeUsage::default() };
+        let nodes = BTreeMap::from([(NodeId(1), Some(busy)), (NodeId(2), Some(idle))]);
+        UsageSnapshot { nodes, entries: BTreeMap::from([(GroupId(1), entries)]), own: ProcessUsage::default() }
+    }
+
     #[test]
     fn costs_are_reported_per_operation() {
-        let node = |user, syncs, slots| NodeUsage {
-            process: None,
-            used: Some(ProcessUsage { user, ..ProcessUsage::default() }),
-            syncs,
-            slots,
-        };
-        let before =
-            UsageSnapshot { nodes: BTreeMap::from([(NodeId(1), node(1000, 10, 100))]), own: ProcessUsage::default() };
-        let after =
-            UsageSnapshot { nodes: BTreeMap::from([(NodeId(1), node(5000, 30, 160))]), own: ProcessUsage::default() };
-        let cost = after.since(&before, Some(7000), 1000);
-        assert_eq!((cost.cpu_us, cost.system_calls, cost.syncs, cost.slots_per_sync), (4.0, Some(7.0), 0.02, 3.0));
-        assert_eq!(cost.processes["n1"].user_us, 4.0);
+        let cost = snapshot(5000, 30, 160).since(&snapshot(1000, 10, 100), Some(7000), 1000);
+        assert_eq!((cost.nodes_cpu_us, cost.system_calls), (Some(4.0), Some(7.0)));
+        assert_eq!((cost.syncs, cost.entries, cost.processes["n1"].user_us), (Some(0.02), 0.06, 4.0));
+    }
+
+    #[test]
+    fn the_cost_of_some_nodes_does_not_pass_for_that_of_all() {
+        let before = snapshot(1000, 10, 100);
+        let mut silent = snapshot(5000, 30, 160);
+        silent.nodes.insert(NodeId(2), None);
+        let restarted = snapshot(500, 30, 160);
+        for after in [silent, restarted] {
+            let cost = after.since(&before, None, 1000);
+            assert_eq!((cost.nodes_cpu_us, cost.syncs), (None, None));
+        }
     }
 }

@@ -1,23 +1,28 @@
 //! `drachma-bench`: the load generator.
 //!
-//! [`options`] determines what to measure, on a new [`cluster`] or a running one. The [`clients`] run a workload and
-//! record [`stats`]; [`cost`] has the resources used by the processes. Together they are a [`result`], which [`page`]
-//! shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep. All other measurements are
-//! [`experiments`].
+//! [`options`] determines what to measure, on a new [`cluster`] or a running one. The [`clients`] send a workload, such
+//! as [`payments`], at the times of [`arrivals`], and record [`stats`]. With the [`conditions`] and the [`cost`] in
+//! resources, these make a [`result`], which [`summary`] puts into words and [`page`] into charts. [`run`] makes one
+//! measurement, or one for each value of a sweep. All other measurements are [`experiments`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that experiments run.
 
+mod arrivals;
 mod clients;
 mod cluster;
+mod conditions;
 mod cost;
 mod experiments;
 mod fill;
+mod interrupt;
 mod options;
 mod page;
+mod payments;
 mod result;
 mod run;
 mod stats;
+mod summary;
 mod syscalls;
 
 use std::process::ExitCode;
@@ -26,9 +31,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::CommandFactory;
 use drachma::cli::exit::{Failure, Outcome};
 use drachma::cli::output::Format;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
-use experiments::{costly, objects, scale, stream, upgrade};
+use experiments::{costly, objects, replication, scale, stream, upgrade};
 use options::{Cli, Command};
 
 // The same allocator as in the nodes.
@@ -46,13 +52,19 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(status) => return status,
     };
-    if drachma::cli::version::is_debug_build() {
+    // The reports of the others say so themselves.
+    let has_report = matches!(cli.command, Command::Run(_) | Command::Page(_) | Command::Replication(_));
+    if drachma::cli::version::is_debug_build() && !has_report {
         eprintln!(
-            "note: this is a debug build, which is several times slower; measure with `cargo build --release --workspace`"
+            "warning: this build is unoptimised, and several times slower; measure with `cargo build --release --workspace`"
         );
     }
+    // Each HTTP client has a connection. If the limit stays too low, connecting says so.
+    let hard_limit = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit });
     let outcome = fail_on_panic(|| match cli.command {
-        Command::Run(options) => run::main(&options),
+        Command::Run(options) => on_one_thread(run::main(&options)),
+        Command::Replication(options) => on_one_thread(replication::measure(&options)),
         Command::Fill(options) => on_one_thread(fill::send(&options)),
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Upgrade(options) => on_one_thread(upgrade::measure(&options)),

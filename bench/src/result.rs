@@ -1,23 +1,24 @@
-//! Reports a measurement as text, as JSON and as an exit status.
+//! The result of a measurement, as `--json` writes it.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::time::Duration;
 
 use drachma::cli::exit::Exit;
-use drachma::cli::output::{self, Cell};
 use drachma_admin::audit::{AuditReport, AuditVerdict};
-use drachma_admin::count;
-use drachma_bench::driver::OperationKind;
+use drachma_bench::driver::OutcomeCounts;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
+use crate::conditions::{Host, ObservedCluster};
 use crate::cost::Cost;
-use crate::options::Options;
-use crate::stats::Stats;
+use crate::options::{Options, Workload};
+use crate::stats::{Point, Stats};
 
-/// Number of points of the latency curve: the share of slower requests halves from each to the next.
-const HALVINGS: i32 = 20;
+/// The points of a latency curve, as far as there are enough requests for them.
+const PERCENTILES: [f64; 18] = [
+    1.0, 25.0, 50.0, 75.0, 85.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995, 99.9975,
+    99.999,
+];
 
 /// The file that `--json` writes.
 #[derive(Deserialize, Serialize)]
@@ -44,314 +45,210 @@ impl ResultFile {
     }
 }
 
-/// The result of a measurement. Fields that the summary of `drachma run` also has use the same names.
+/// The result of a measurement.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct RunResult {
+    /// Tells it from the others of its report, such as `clients 10`.
     pub(crate) name: String,
-    pub(crate) version: String,
-    /// `release` or `debug`; empty in older files.
-    #[serde(default)]
-    pub(crate) build: String,
+    /// The command line that has made it.
+    pub(crate) command: String,
     pub(crate) seed: u64,
-    /// The options, as text for the reader.
-    pub(crate) configuration: Value,
-    pub(crate) batch: u64,
-    pub(crate) connections: u64,
+    pub(crate) load: Load,
+    pub(crate) cluster: ObservedCluster,
     pub(crate) host: Host,
-    pub(crate) stored_before: StoredCounts,
-    pub(crate) outcomes: Outcomes,
-    pub(crate) retried: u64,
-    pub(crate) wall_s: f64,
-    pub(crate) offered_per_s: f64,
-    pub(crate) committed_per_s: f64,
-    pub(crate) read_per_s: f64,
-    /// By kind of operation.
-    pub(crate) latency_us: BTreeMap<String, Latencies>,
-    pub(crate) longest_gap_ms: f64,
-    /// The resources used per operation; `None` if the measurement was interrupted.
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+    /// The resources used per operation; `None` if the measurement was cut short, or nothing was done.
     pub(crate) per_operation: Option<Cost>,
-    pub(crate) over_time: Vec<ResultPoint>,
-    pub(crate) silent_clients: usize,
     pub(crate) interrupted: bool,
-    pub(crate) workload_holds: bool,
-    /// What is wrong with the workload's data at the end.
-    pub(crate) workload: Option<String>,
+    /// Why the figures may mislead, in sentences.
+    pub(crate) warnings: Vec<String>,
+    /// It includes the workload's own invariant.
     pub(crate) audit: AuditReport,
 }
 
-/// The machine of the load generator.
+/// What the clients have sent.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Host {
-    pub(crate) cores: usize,
-    pub(crate) processor: Option<String>,
-    pub(crate) memory: Option<String>,
-    pub(crate) system: String,
+pub(crate) struct Load {
+    pub(crate) workload: String,
+    pub(crate) clients: u64,
+    /// Requests in flight per client.
+    pub(crate) in_flight: u64,
+    /// The connections of the binary protocol to each node; `None` for HTTP, where each client has its own.
+    pub(crate) connections: Option<u64>,
+    /// The HTTP servers.
+    pub(crate) urls: Vec<String>,
+    /// `None` if the workload has a fixed set of accounts, or none.
+    pub(crate) accounts: Option<u64>,
+    /// Operations per request that writes.
+    pub(crate) batch: u64,
+    /// Operations per second; `None` for as many as possible.
+    pub(crate) rate: Option<u64>,
 }
 
-/// What the cluster had stored before the measurement.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct StoredCounts {
-    pub(crate) ids: u64,
-    pub(crate) accounts: u64,
-    pub(crate) keys: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Outcomes {
-    pub(crate) committed: u64,
-    pub(crate) rejected: u64,
-    pub(crate) id_conflict: u64,
-    pub(crate) ok: u64,
-    pub(crate) unknown: u64,
+/// What the clients have seen. [`Stats`] explains which requests count.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Figures {
+    pub(crate) wall_s: f64,
+    pub(crate) outcomes: OutcomeCounts,
+    pub(crate) committed_per_s: f64,
+    pub(crate) held_per_s: f64,
+    pub(crate) read_per_s: f64,
+    /// By kind of request, whatever its outcome.
+    pub(crate) latency_us: BTreeMap<String, Latencies>,
+    pub(crate) overall_latency_us: Latencies,
+    /// The longest time without a final response.
+    pub(crate) longest_gap_ms: f64,
+    /// It continues beyond the measurement if requests were still open then.
+    pub(crate) over_time: Vec<ResultPoint>,
 }
 
 /// The distribution of latencies, in microseconds.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Latencies {
+    /// The number of requests.
     pub(crate) count: u64,
-    pub(crate) p1: u64,
     pub(crate) p50: u64,
     pub(crate) p90: u64,
     pub(crate) p99: u64,
     pub(crate) p999: u64,
     pub(crate) max: u64,
-    /// Half of the requests took longer than the first value, a quarter longer than the second, and so on.
-    pub(crate) halvings: Vec<u64>,
+    pub(crate) percentiles: Vec<Percentile>,
     /// By the number of groups involved, if that differs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) by_groups: BTreeMap<String, Latencies>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Percentile {
+    pub(crate) percent: f64,
+    pub(crate) us: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct ResultPoint {
     /// The end of the interval, relative to the start of the measurement.
     pub(crate) at_s: f64,
+    /// Commits, holds and reads.
     pub(crate) per_s: f64,
-    pub(crate) unknown_per_s: f64,
-    /// Latencies in microseconds.
-    pub(crate) p50: u64,
-    pub(crate) p99: u64,
-    pub(crate) max: u64,
+    pub(crate) failed_per_s: f64,
+    /// The latencies of the requests that have ended in the interval, in microseconds; `None` if none has.
+    pub(crate) p50: Option<u64>,
+    pub(crate) p99: Option<u64>,
+    pub(crate) max: Option<u64>,
 }
 
-pub(crate) struct RunMeasurement {
-    /// Its name, to distinguish it from others of a sweep.
-    pub(crate) name: String,
-    pub(crate) options: Options,
-    pub(crate) seed: u64,
-    pub(crate) stored: StoredCounts,
-    pub(crate) stats: Stats,
-    /// The resources used per operation; nothing if it was interrupted.
-    pub(crate) cost: Option<Cost>,
-    pub(crate) audit: AuditReport,
-    /// Whether the invariant of the workload holds at the end.
-    pub(crate) workload: Result<(), String>,
-    /// Clients without a response at the end.
-    pub(crate) silent: usize,
-    pub(crate) interrupted: bool,
-}
-
-impl RunMeasurement {
+impl RunResult {
     pub(crate) fn exit(&self) -> Exit {
-        if self.audit.verdict == AuditVerdict::Violated || self.workload.is_err() {
+        let outcomes = &self.figures.outcomes;
+        if self.audit.verdict == AuditVerdict::Violated || outcomes.refused > 0 {
             Exit::Failed
         } else if self.interrupted {
             Exit::Interrupted
-        } else if self.audit.verdict == AuditVerdict::Incomplete || self.stats.counts.unknown > 0 || self.silent > 0 {
+        } else if self.audit.verdict == AuditVerdict::Incomplete || outcomes.unknown + outcomes.unsent > 0 {
             Exit::Unavailable
         } else {
             Exit::Done
         }
     }
+}
 
-    pub(crate) fn result(&self) -> RunResult {
-        let counts = &self.stats.counts;
-        let wall = self.stats.wall().as_secs_f64();
-        let per_second = |count: u64| rounded(if wall > 0.0 { count as f64 / wall } else { 0.0 }, 10.0);
-        let points = self.stats.points.iter().map(|point| {
-            let per_second = |count: u64| rounded(count as f64 / point.length.as_secs_f64(), 10.0);
-            ResultPoint {
-                at_s: rounded(point.at.as_secs_f64(), 1e3),
-                per_s: per_second(point.counts.committed + point.counts.read),
-                unknown_per_s: per_second(point.counts.unknown),
-                p50: point.p50,
-                p99: point.p99,
-                max: point.max,
-            }
-        });
-        RunResult {
-            name: self.name.clone(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            build: drachma::cli::version::BUILD.to_owned(),
-            seed: self.seed,
-            configuration: serde_json::to_value(&self.options).unwrap_or_default(),
-            batch: self.options.batch(),
-            connections: self.options.connections(),
-            host: Host::this(),
-            stored_before: self.stored,
-            outcomes: Outcomes {
-                committed: counts.committed,
-                rejected: counts.rejected,
-                id_conflict: counts.conflicts,
-                ok: counts.read,
-                unknown: counts.unknown,
-            },
-            retried: counts.retries,
-            wall_s: rounded(wall, 1e6),
-            offered_per_s: self.options.rate.map_or_else(|| per_second(counts.all()), |rate| rate as f64),
-            committed_per_s: per_second(counts.committed),
-            read_per_s: per_second(counts.read),
-            latency_us: self.kinds().into_iter().map(|kind| (kind.as_str().to_owned(), self.latencies(kind))).collect(),
-            longest_gap_ms: rounded(self.stats.longest_gap.as_secs_f64() * 1e3, 1e3),
-            per_operation: self.cost.clone(),
-            over_time: points.collect(),
-            silent_clients: self.silent,
-            interrupted: self.interrupted,
-            workload_holds: self.workload.is_ok(),
-            workload: self.workload.clone().err(),
-            audit: self.audit.clone(),
-        }
-    }
+/// The exit status of the worst of these runs.
+pub(crate) fn worst_exit(runs: &[RunResult]) -> Exit {
+    let severity = |exit: &Exit| match exit {
+        Exit::Done => 0,
+        Exit::Unavailable => 1,
+        Exit::Interrupted => 2,
+        _ => 3,
+    };
+    runs.iter().map(RunResult::exit).max_by_key(severity).unwrap_or(Exit::Done)
+}
 
-    fn latencies(&self, kind: OperationKind) -> Latencies {
-        let by_groups = self.stats.latencies.iter().filter(|((of, _), _)| *of == kind);
-        let mut by_groups: BTreeMap<String, Latencies> =
-            by_groups.map(|((_, groups), latencies)| (groups.to_string(), latencies.into())).collect();
-        if by_groups.len() == 1 {
-            by_groups.clear();
+impl Load {
+    pub(crate) fn new(options: &Options, urls: Vec<String>) -> Load {
+        Load {
+            workload: options.workload.name(),
+            clients: options.clients(),
+            in_flight: options.in_flight(),
+            connections: (options.workload != Workload::Payments).then(|| options.connections()),
+            urls,
+            accounts: matches!(options.workload, Workload::Payments | Workload::Transfer).then(|| options.accounts()),
+            batch: options.batch(),
+            rate: options.rate,
         }
-        Latencies { by_groups, ..Latencies::from(&self.stats.of_kind(kind)) }
-    }
-
-    fn kinds(&self) -> Vec<OperationKind> {
-        let mut kinds: Vec<OperationKind> = self.stats.latencies.keys().map(|(kind, _)| *kind).collect();
-        kinds.dedup();
-        kinds
-    }
-
-    pub(crate) fn text(&self) -> String {
-        let result = self.result();
-        let options = &self.options;
-        let counts = &self.stats.counts;
-        let mut text = format!(
-            "{}: {} accounts, {} stored before, {} on {} with {} in flight, batches of {}, seed {}\n",
-            self.name,
-            options.accounts,
-            count(self.stored.ids, "id"),
-            count(options.clients, "client"),
-            count(options.connections(), "connection"),
-            options.in_flight,
-            options.batch(),
-            self.seed
-        );
-        // Writing to a string cannot fail.
-        let _ = writeln!(
-            text,
-            "{:.1} committed/s, {:.1} reads/s in {:.1} s ({} committed, {} rejected, {}, {} read, {} unknown, {} sent again)",
-            result.committed_per_s,
-            result.read_per_s,
-            self.stats.wall().as_secs_f64(),
-            counts.committed,
-            counts.rejected,
-            count(counts.conflicts, "id conflict"),
-            counts.read,
-            counts.unknown,
-            counts.retries
-        );
-        let headers = ["request", "count", "p1_us", "p50_us", "p90_us", "p99_us", "p99.9_us", "max_us"];
-        let row = |name: String, of: &Latencies| {
-            let numbers = [of.count, of.p1, of.p50, of.p90, of.p99, of.p999, of.max].into_iter().map(Cell::number);
-            [Cell::text(name)].into_iter().chain(numbers).collect::<Vec<_>>()
-        };
-        let mut rows = Vec::new();
-        for kind in self.kinds() {
-            let latencies = &result.latency_us[kind.as_str()];
-            rows.push(row(kind.as_str().to_owned(), latencies));
-            rows.extend(
-                latencies.by_groups.iter().map(|(groups, of)| row(format!("  {}", count(groups, "group")), of)),
-            );
-        }
-        let _ = writeln!(text, "{}", output::table(&headers, &rows).trim_end());
-        if let Some(cost) = &self.cost {
-            let _ = writeln!(
-                text,
-                "an operation: {:.1} us of CPU ({:.1} user, {:.1} system), {:.3} context switches, {} system calls, {:.4} syncs; {} a sync",
-                cost.cpu_us,
-                cost.user_us,
-                cost.system_us,
-                cost.context_switches,
-                cost.system_calls.map_or("uncounted".to_owned(), |calls| format!("{calls:.3}")),
-                cost.syncs,
-                count(cost.slots_per_sync, "slot")
-            );
-        }
-        let gap = self.stats.longest_gap.as_secs_f64() * 1e3;
-        let _ = write!(text, "longest gap {gap:.1} ms; audit: {}", self.verdict());
-        text
-    }
-
-    fn verdict(&self) -> String {
-        let AuditReport { verdict, acknowledged, replicas, findings, .. } = &self.audit;
-        let mut text = match verdict {
-            AuditVerdict::Clean => {
-                format!(
-                    "clean, {} checked on {}",
-                    count(acknowledged, "acknowledged transfer"),
-                    count(replicas, "replica")
-                )
-            }
-            AuditVerdict::Incomplete => "incomplete".to_owned(),
-            AuditVerdict::Violated => "VIOLATED".to_owned(),
-        };
-        if let Err(violation) = &self.workload {
-            let _ = write!(text, "\nthe workload's invariants are violated: {violation}");
-        }
-        if self.silent > 0 {
-            let _ = write!(text, "\n{} had no response at the end", count(self.silent, "client"));
-        }
-        for finding in findings {
-            let _ = write!(text, "\n{finding}");
-        }
-        text
     }
 }
 
-/// Rounds to a multiple of `1 / parts`.
-fn rounded(value: f64, parts: f64) -> f64 {
-    (value * parts).round() / parts
+impl Figures {
+    pub(crate) fn of(stats: &Stats) -> Figures {
+        let wall = stats.wall();
+        let mut outcomes = stats.counts.clone();
+        outcomes.failures.sort_by_key(|failure| (failure.outcome, std::cmp::Reverse(failure.count)));
+        let mut latency_us = BTreeMap::new();
+        for kind in stats.kinds() {
+            let mut latencies = Latencies::from(&stats.latencies_of(|class| class.kind == kind));
+            for (class, histogram) in stats.latencies.iter().filter(|(class, _)| class.kind == kind && class.groups > 0)
+            {
+                latencies.by_groups.insert(class.groups.to_string(), histogram.into());
+            }
+            if latencies.by_groups.len() == 1 {
+                latencies.by_groups.clear();
+            }
+            latency_us.insert(kind.as_str().to_owned(), latencies);
+        }
+        Figures {
+            wall_s: rounded(wall.as_secs_f64()),
+            outcomes,
+            committed_per_s: per_second(stats.counts_within.committed, wall),
+            held_per_s: per_second(stats.counts_within.held, wall),
+            read_per_s: per_second(stats.counts_within.read, wall),
+            latency_us,
+            overall_latency_us: Latencies::from(&stats.latencies_of(|_| true)),
+            longest_gap_ms: rounded(stats.longest_gap.as_secs_f64() * 1e3),
+            over_time: stats.points.iter().map(ResultPoint::from).collect(),
+        }
+    }
+}
+
+fn per_second(count: u64, length: Duration) -> f64 {
+    if length.is_zero() { 0.0 } else { rounded(count as f64 / length.as_secs_f64()) }
+}
+
+/// Rounds to three decimals.
+fn rounded(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
+}
+
+impl From<&Point> for ResultPoint {
+    fn from(point: &Point) -> ResultPoint {
+        ResultPoint {
+            at_s: rounded(point.at.as_secs_f64()),
+            per_s: per_second(point.counts.done(), point.length),
+            failed_per_s: per_second(point.counts.failed(), point.length),
+            p50: point.latency.map(|latency| latency.p50),
+            p99: point.latency.map(|latency| latency.p99),
+            max: point.latency.map(|latency| latency.max),
+        }
+    }
 }
 
 impl From<&Histogram<u64>> for Latencies {
     fn from(latencies: &Histogram<u64>) -> Latencies {
-        let quantile = |quantile| latencies.value_at_quantile(quantile);
-        let halvings = (1..=HALVINGS).take_while(|halving| latencies.len() >> (halving - 1) > 0);
+        let at = |percent| latencies.value_at_percentile(percent);
+        let is_known = |percent: &f64| latencies.len() as f64 * (100.0 - percent) >= 99.9;
         Latencies {
             count: latencies.len(),
-            p1: quantile(0.01),
-            p50: quantile(0.5),
-            p90: quantile(0.9),
-            p99: quantile(0.99),
-            p999: quantile(0.999),
+            p50: at(50.0),
+            p90: at(90.0),
+            p99: at(99.0),
+            p999: at(99.9),
             max: latencies.max(),
-            halvings: halvings.map(|halving| quantile(1.0 - 0.5f64.powi(halving))).collect(),
+            percentiles: PERCENTILES
+                .into_iter()
+                .filter(is_known)
+                .map(|percent| Percentile { percent, us: at(percent) })
+                .collect(),
             by_groups: BTreeMap::new(),
-        }
-    }
-}
-
-impl Host {
-    fn this() -> Host {
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let value = |text: &str, name: &str| {
-            let found = text.lines().find(|line| line.starts_with(name)).and_then(|line| line.split_once(':'));
-            found.map(|(_, value)| value.trim().to_owned())
-        };
-        let system = rustix::system::uname();
-        Host {
-            cores: std::thread::available_parallelism().map_or(0, usize::from),
-            processor: value(&read("/proc/cpuinfo"), "model name"),
-            memory: value(&read("/proc/meminfo"), "MemTotal"),
-            system: format!("{} {}", system.sysname().to_string_lossy(), system.release().to_string_lossy()),
         }
     }
 }
@@ -365,11 +262,19 @@ mod tests {
         let by_groups = ["1", "2"].map(|groups| (groups.to_owned(), Latencies { p50: 7, ..Latencies::default() }));
         let latencies = Latencies { by_groups: by_groups.into(), ..Latencies::default() };
         let latency_us = BTreeMap::from([("transfer".to_owned(), latencies)]);
-        let run = RunResult { latency_us, ..RunResult::default() };
+        let run = RunResult { figures: Figures { latency_us, ..Figures::default() }, ..RunResult::default() };
         for runs in [vec![run.clone()], vec![run.clone(), run]] {
             let text = serde_json::to_string(&ResultFile::new(&runs)).expect("it can be written");
             let again = serde_json::from_str::<ResultFile>(&text).expect("it can be read").into_runs();
             assert_eq!(serde_json::to_string(&ResultFile::new(&again)).expect("again"), text);
         }
+    }
+
+    #[test]
+    fn a_curve_ends_where_less_than_one_request_is_left() {
+        let mut histogram = crate::stats::histogram();
+        histogram.saturating_record_n(500, 1000);
+        let last = Latencies::from(&histogram).percentiles.pop().expect("it has points");
+        assert_eq!((last.percent, last.us), (99.9, 500));
     }
 }

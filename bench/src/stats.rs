@@ -1,44 +1,72 @@
-//! Client statistics: counts and latencies, in total and over time.
+//! What the clients have seen: counts and latencies, in total and over time.
+//!
+//! A request counts if it was open at any time of the measurement, even if it ends later or never. Throughput counts
+//! only the operations that were done within the measurement.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use drachma_bench::driver::{CompletedOperation, OperationKind, OutcomeCounts};
+use drachma_bench::driver::{CompletedOperation, FailureKind, OperationKind, OutcomeCounts};
 use drachma_protocol::model::{Outcome, Transfer};
 use hdrhistogram::Histogram;
 
+use crate::arrivals::Backlog;
+
+/// The cause of requests that were due, but never sent.
+const NO_FREE_CLIENT: &str = "no free client";
 /// The maximum latency recorded: one hour, in microseconds.
 const LATENCY_LIMIT: u64 = 3_600_000_000;
-/// Maximum number of acknowledged transfers kept for the audit.
+/// Maximum number of acknowledged operations kept for the audit.
 const SAMPLE_SIZE: usize = 100_000;
+/// Shorter intervals are too short for a rate.
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The results of a short period.
-#[derive(Clone, Copy, Debug)]
+/// The requests that have ended in a short interval.
+#[derive(Clone, Debug)]
 pub(crate) struct Point {
     /// The end of the interval, relative to the start of the measurement.
     pub(crate) at: Duration,
     pub(crate) length: Duration,
     pub(crate) counts: OutcomeCounts,
-    /// In microseconds.
+    /// `None` if no request has ended.
+    pub(crate) latency: Option<PointLatency>,
+}
+
+/// In microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PointLatency {
     pub(crate) p50: u64,
     pub(crate) p99: u64,
     pub(crate) max: u64,
 }
 
-/// The results of all clients between [`Stats::begin`] and [`Stats::end`].
+/// The requests whose latencies are kept together.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct RequestClass {
+    pub(crate) kind: OperationKind,
+    /// The number of groups involved; zero if that is unknown.
+    pub(crate) groups: usize,
+}
+
+/// The results of all clients.
 pub(crate) struct Stats {
     began: Option<Instant>,
     ended: Option<Instant>,
-    /// Request latencies, by kind and number of groups involved.
-    pub(crate) latencies: BTreeMap<(OperationKind, usize), Histogram<u64>>,
+    pub(crate) latencies: BTreeMap<RequestClass, Histogram<u64>>,
+    /// The latencies without the wait for a free client.
+    pub(crate) service_times: Histogram<u64>,
+    /// The operations of all requests that count, and of those that have ended within the measurement.
     pub(crate) counts: OutcomeCounts,
+    pub(crate) counts_within: OutcomeCounts,
+    /// The operations of the warm-up.
+    pub(crate) counts_before: OutcomeCounts,
     pub(crate) points: Vec<Point>,
-    /// The longest time without a commit or read.
+    /// The longest time without a final response.
     pub(crate) longest_gap: Duration,
-    last_answer: Instant,
+    last_response: Instant,
     recent: SinceLastPoint,
-    /// Responses that cannot be correct.
-    pub(crate) violations: Vec<String>,
+    /// The first response that cannot be correct.
+    pub(crate) violation: Option<String>,
     acknowledged: Sample,
     /// All transfers, if the final check of the workload needs them.
     pub(crate) transfers: Option<Vec<(Transfer, Option<Outcome>)>>,
@@ -53,7 +81,7 @@ struct Sample {
 }
 
 impl Sample {
-    fn add(&mut self, transfer: &Transfer) {
+    fn add(&mut self, transfer: impl FnOnce() -> Transfer) {
         if self.kept.len() == SAMPLE_SIZE {
             let mut number = 0;
             self.kept.retain(|_| {
@@ -64,7 +92,7 @@ impl Sample {
         }
         self.step = self.step.max(1);
         if self.seen.is_multiple_of(self.step) {
-            self.kept.push(*transfer);
+            self.kept.push(transfer());
         }
         self.seen += 1;
     }
@@ -84,110 +112,179 @@ impl SinceLastPoint {
 }
 
 impl Stats {
-    /// Empty; records nothing yet.
-    pub(crate) fn new(keeps_transfers: bool) -> Stats {
-        let now = Instant::now();
+    /// Empty, and in the warm-up.
+    pub(crate) fn new(now: Instant) -> Stats {
         Stats {
             began: None,
             ended: None,
             latencies: BTreeMap::new(),
+            service_times: histogram(),
             counts: OutcomeCounts::default(),
+            counts_within: OutcomeCounts::default(),
+            counts_before: OutcomeCounts::default(),
             points: Vec::new(),
             longest_gap: Duration::ZERO,
-            last_answer: now,
+            last_response: now,
             recent: SinceLastPoint::new(now),
-            violations: Vec::new(),
+            violation: None,
             acknowledged: Sample::default(),
-            transfers: keeps_transfers.then(Vec::new),
+            transfers: None,
         }
     }
 
-    pub(crate) fn begin(&mut self) {
-        let now = Instant::now();
+    pub(crate) fn begin(&mut self, now: Instant) {
         self.began = Some(now);
-        self.last_answer = now;
+        self.last_response = now;
         self.recent = SinceLastPoint::new(now);
     }
 
-    pub(crate) fn end(&mut self) {
-        self.point();
-        let now = Instant::now();
-        self.longest_gap = self.longest_gap.max(now - self.last_answer);
+    /// Ends the measurement. Requests that are still open continue to count.
+    pub(crate) fn end(&mut self, now: Instant) {
+        if now - self.recent.since >= SHORTEST_INTERVAL || self.points.is_empty() {
+            self.point(now);
+        }
+        self.note_silence(now);
         self.ended = Some(now);
     }
 
-    pub(crate) fn wall(&self) -> Duration {
-        self.began.map_or(Duration::ZERO, |began| self.ended.unwrap_or_else(Instant::now) - began)
-    }
-
-    /// Adds a request that has ended; `took` is the time that the client waited.
-    pub(crate) fn add(&mut self, done: CompletedOperation, took: Duration) {
-        // Errors and final results matter even outside the measurement.
-        self.violations.extend(done.violation);
-        if let Some(observed) = &done.observed {
-            for (transfer, outcome) in observed.transfers() {
-                if outcome == Some(Outcome::Committed) {
-                    self.acknowledged.add(transfer);
-                }
-                if let Some(all) = &mut self.transfers {
-                    all.push((*transfer, outcome));
-                }
-            }
-        }
-        if self.ended.is_some() {
-            return;
-        }
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_LIMIT);
-        self.recent.counts.add(&done.counts);
-        self.recent.latencies.saturating_record(micros);
-        // The warm-up shows in the progress line, but not in the results.
+    /// Adds the requests that were never sent, once the clients have stopped. A request has `size` operations on
+    /// average.
+    pub(crate) fn finish(&mut self, backlog: &[Backlog], size: f64, now: Instant) {
         if self.began.is_none() {
             return;
         }
-        self.counts.add(&done.counts);
-        self.latencies.entry((done.kind, done.groups)).or_insert_with(histogram).saturating_record(micros);
-        if done.counts.committed + done.counts.read > 0 {
-            let now = Instant::now();
-            self.longest_gap = self.longest_gap.max(now - self.last_answer);
-            self.last_answer = now;
+        let kind = match self.kinds()[..] {
+            [only] => only,
+            _ => OperationKind::Unsent,
+        };
+        for &Backlog { requests, due } in backlog {
+            let mut counts = OutcomeCounts::default();
+            counts.fail(FailureKind::Unsent, NO_FREE_CLIENT, (requests as f64 * size).round() as u64);
+            self.record(RequestClass { kind, groups: 0 }, &counts, now - due, requests);
+            self.note_silence(now);
+        }
+        // The usual last responses come within moments, and would only add a point with a meaningless rate.
+        let is_remarkable = self.recent.counts.unknown + self.recent.counts.unsent > 0;
+        if is_remarkable || self.ended.is_some_and(|ended| now - ended >= SHORTEST_INTERVAL) {
+            self.point(now);
+        } else if let Some(last) = self.points.last_mut().and_then(|point| point.latency.as_mut()) {
+            last.max = last.max.max(self.recent.latencies.max());
+        }
+    }
+
+    /// The length of the measurement; zero if it has not begun and ended.
+    pub(crate) fn wall(&self) -> Duration {
+        self.began.zip(self.ended).map_or(Duration::ZERO, |(began, ended)| ended - began)
+    }
+
+    /// The time since the last final response.
+    pub(crate) fn silence(&self, now: Instant) -> Duration {
+        now - self.last_response
+    }
+
+    /// Adds a request that was `due` at some time, and has ended `now`.
+    pub(crate) fn add(&mut self, done: CompletedOperation, due: Instant, now: Instant) {
+        // The checks need everything that has happened, also outside the measurement.
+        self.violation = self.violation.take().or(done.violation);
+        for (transfer, outcome) in done.observed.iter().flat_map(|observed| observed.transfers()) {
+            if outcome == Some(Outcome::Committed) {
+                self.acknowledge(|| *transfer);
+            }
+            if let Some(all) = &mut self.transfers {
+                all.push((*transfer, outcome));
+            }
+        }
+        if done.kind == OperationKind::Setup && done.counts.failed() == 0 {
+            return;
+        }
+        self.record(RequestClass { kind: done.kind, groups: done.groups }, &done.counts, now - due, 1);
+        self.note_silence(now);
+        if done.counts.unknown < done.counts.all() {
+            self.last_response = now;
+            if self.began.is_some() {
+                self.service_times.saturating_record(micros(done.latency));
+            }
+        }
+    }
+
+    /// Offers a committed operation for the audit's sample.
+    pub(crate) fn acknowledge(&mut self, transfer: impl FnOnce() -> Transfer) {
+        self.acknowledged.add(transfer);
+    }
+
+    fn record(&mut self, class: RequestClass, counts: &OutcomeCounts, latency: Duration, requests: u64) {
+        self.recent.counts.add(counts);
+        self.recent.latencies.saturating_record_n(micros(latency), requests);
+        // The warm-up shows in the progress line, but not in the results.
+        if self.began.is_none() {
+            self.counts_before.add(counts);
+            return;
+        }
+        self.counts.add(counts);
+        if self.ended.is_none() {
+            self.counts_within.add(counts);
+        }
+        self.latencies.entry(class).or_insert_with(histogram).saturating_record_n(micros(latency), requests);
+    }
+
+    fn note_silence(&mut self, now: Instant) {
+        if self.began.is_some() {
+            self.longest_gap = self.longest_gap.max(self.silence(now));
         }
     }
 
     /// Ends the current interval, and returns its results.
-    pub(crate) fn point(&mut self) -> Point {
-        let now = Instant::now();
+    pub(crate) fn point(&mut self, now: Instant) -> Point {
         let SinceLastPoint { since, counts, latencies } = std::mem::replace(&mut self.recent, SinceLastPoint::new(now));
-        let quantile = |q| latencies.value_at_quantile(q);
-        let p50 = quantile(0.5);
-        let p99 = quantile(0.99);
-        let max = latencies.max();
-        let point = Point { at: self.wall(), length: now - since, counts, p50, p99, max };
-        if self.began.is_some() && !point.is_empty() {
-            self.points.push(point);
+        let latency = (!latencies.is_empty()).then(|| PointLatency {
+            p50: latencies.value_at_quantile(0.5),
+            p99: latencies.value_at_quantile(0.99),
+            max: latencies.max(),
+        });
+        let point = Point { at: now - self.began.unwrap_or(now), length: now - since, counts, latency };
+        if self.began.is_some() {
+            self.points.push(point.clone());
         }
         point
     }
 
-    /// Transfers that were answered `committed`: all of them, or a sample if there are very many.
+    /// Stops counting replays after a retry as committed, if any first attempt has met a replay. The run then repeats
+    /// the ids of an earlier one.
+    pub(crate) fn settle_replays(&mut self) {
+        if self.counts.replayed + self.counts_before.replayed == 0 {
+            return;
+        }
+        self.counts.distrust_replays();
+        self.counts_within.distrust_replays();
+        for point in &mut self.points {
+            point.counts.distrust_replays();
+        }
+    }
+
+    /// Operations that were answered `committed`: all of them, or a sample if there are very many.
     pub(crate) fn acknowledged(&self) -> &[Transfer] {
         &self.acknowledged.kept
     }
 
-    /// The latencies of a kind, for any number of groups.
-    pub(crate) fn of_kind(&self, kind: OperationKind) -> Histogram<u64> {
+    /// The kinds of requests that have counted, in order.
+    pub(crate) fn kinds(&self) -> Vec<OperationKind> {
+        let mut kinds: Vec<OperationKind> = self.latencies.keys().map(|class| class.kind).collect();
+        kinds.dedup();
+        kinds
+    }
+
+    /// The latencies of the selected requests together.
+    pub(crate) fn latencies_of(&self, is_selected: impl Fn(RequestClass) -> bool) -> Histogram<u64> {
         let mut all = histogram();
-        for (_, latencies) in self.latencies.iter().filter(|((own, _), _)| *own == kind) {
+        for (_, latencies) in self.latencies.iter().filter(|(class, _)| is_selected(**class)) {
             all += latencies;
         }
         all
     }
 }
 
-impl Point {
-    /// Whether it is the empty rest after the last point of a measurement.
-    fn is_empty(&self) -> bool {
-        self.length < Duration::from_millis(10) && self.counts == OutcomeCounts::default()
-    }
+fn micros(latency: Duration) -> u64 {
+    u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).clamp(1, LATENCY_LIMIT)
 }
 
 /// A histogram for latencies in microseconds.
@@ -197,33 +294,79 @@ pub(crate) fn histogram() -> Histogram<u64> {
 
 #[cfg(test)]
 mod tests {
+    use drachma_bench::driver::{Confirmation, TIMED_OUT};
     use drachma_protocol::ids::TransferId;
 
     use super::*;
 
-    fn completed_operation(committed: u64) -> CompletedOperation {
-        let counts = OutcomeCounts { committed, ..OutcomeCounts::default() };
-        CompletedOperation {
-            kind: OperationKind::Transfer,
-            groups: 1,
-            latency: Duration::ZERO,
-            counts,
-            observed: None,
-            violation: None,
-        }
+    /// Statistics, and a clock that counts seconds from their start.
+    fn stats() -> (Stats, impl Fn(u64) -> Instant) {
+        let start = Instant::now();
+        (Stats::new(start), move |seconds| start + Duration::from_secs(seconds))
+    }
+
+    fn transfer(count: impl FnOnce(&mut OutcomeCounts)) -> CompletedOperation {
+        let mut counts = OutcomeCounts::default();
+        count(&mut counts);
+        let kind = OperationKind::Transfer;
+        CompletedOperation { kind, groups: 1, latency: Duration::ZERO, counts, observed: None, violation: None }
+    }
+
+    fn committed(count: u64) -> CompletedOperation {
+        transfer(|counts| counts.committed = count)
+    }
+
+    fn seconds_at(stats: &Stats, quantile: f64) -> u64 {
+        stats.latencies_of(|_| true).value_at_quantile(quantile) / 1_000_000
     }
 
     #[test]
-    fn operations_that_end_outside_the_measurement_are_not_counted() {
-        let mut stats = Stats::new(false);
-        stats.add(completed_operation(5), Duration::from_secs(9));
-        stats.begin();
-        stats.add(completed_operation(7), Duration::from_millis(2));
-        stats.end();
-        stats.add(completed_operation(9), Duration::from_secs(9));
-        let latencies = stats.of_kind(OperationKind::Transfer);
-        assert_eq!((stats.counts.committed, latencies.len(), latencies.max() / 100), (7, 1, 20));
-        assert_eq!(stats.points.iter().map(|point| point.counts.committed).sum::<u64>(), 7);
+    fn a_request_that_ends_after_the_measurement_counts_but_not_as_throughput() {
+        let (mut stats, at) = stats();
+        stats.add(committed(5), at(0), at(30));
+        stats.begin(at(30));
+        stats.add(committed(7), at(31), at(32));
+        stats.end(at(35));
+        stats.add(committed(9), at(32), at(40));
+        stats.finish(&[], 1.0, at(40));
+        assert_eq!((stats.counts.committed, stats.counts_within.committed), (16, 7));
+        assert_eq!((seconds_at(&stats, 1.0), stats.longest_gap.as_secs()), (8, 8));
+        let points: Vec<_> = stats.points.iter().map(|point| (point.at.as_secs(), point.counts.committed)).collect();
+        assert_eq!(points, [(5, 7), (10, 9)]);
+    }
+
+    #[test]
+    fn requests_that_never_end_or_are_never_sent_count_with_their_wait() {
+        let (mut stats, at) = stats();
+        stats.begin(at(0));
+        stats.add(committed(10), at(0), at(1));
+        stats.end(at(10));
+        stats.add(transfer(|counts| counts.fail(FailureKind::Unknown, TIMED_OUT, 10)), at(1), at(11));
+        stats.finish(&[Backlog { requests: 8, due: at(5) }], 10.0, at(12));
+        assert_eq!((stats.counts.all(), stats.counts.unknown, stats.counts.unsent), (100, 10, 80));
+        assert_eq!((seconds_at(&stats, 0.5), seconds_at(&stats, 1.0)), (7, 10));
+        assert_eq!((stats.kinds(), stats.longest_gap.as_secs()), (vec![OperationKind::Transfer], 11));
+    }
+
+    #[test]
+    fn an_interval_without_a_response_has_no_latency() {
+        let (mut stats, at) = stats();
+        stats.begin(at(0));
+        assert!(stats.point(at(1)).latency.is_none());
+    }
+
+    #[test]
+    fn a_replay_after_a_retry_is_committed_unless_the_run_repeats_ids() {
+        for (first, committed) in [(Confirmation::Fresh, 2), (Confirmation::Replay, 0)] {
+            let (mut stats, at) = stats();
+            stats.begin(at(0));
+            stats.add(transfer(|counts| counts.commit(Confirmation::ReplayAfterRetry)), at(0), at(1));
+            stats.add(transfer(|counts| counts.commit(first)), at(1), at(2));
+            stats.end(at(2));
+            stats.settle_replays();
+            let counted = [&stats.counts, &stats.counts_within, &stats.points[0].counts].map(OutcomeCounts::done);
+            assert_eq!((counted, stats.counts.all()), ([committed; 3], 2));
+        }
     }
 
     #[test]
@@ -231,7 +374,7 @@ mod tests {
         let mut sample = Sample::default();
         let all = 7 * SAMPLE_SIZE as u128;
         for id in 0..all {
-            sample.add(&Transfer { id: TransferId(id), ..Transfer::default() });
+            sample.add(|| Transfer { id: TransferId(id), ..Transfer::default() });
         }
         assert!((SAMPLE_SIZE / 2..=SAMPLE_SIZE).contains(&sample.kept.len()));
         let steps: Vec<u128> = sample.kept.windows(2).map(|pair| pair[1].id.0 - pair[0].id.0).collect();

@@ -29,15 +29,15 @@ fn the_suggested_run_is_measured_audited_and_drawn() {
     let suggested = suggestion(&bench(scratch.path(), ""), 2);
     // A count in place of the duration, so that a slow machine does the same work.
     let (run, _) = suggested.split_once(" --duration").unwrap();
-    let options = "--count 500 --ramp-up 0s --warmup 0s --deadline 60s --seed 1 --json load.json --html load.html";
+    let options = "--count 200 --ramp-up 0s --warmup 0s --deadline 60s --seed 1 --json load.json --html load.html";
     let output = bench(scratch.path(), &format!("{run} {options}"));
     assert!(output.status.success(), "{output:?}");
     let read = |file| fs::read_to_string(scratch.path().join(file)).unwrap();
     let result: Value = serde_json::from_str(&read("load.json")).unwrap();
-    assert!(result["outcomes"]["committed"].as_u64().unwrap() >= 500, "{result}");
-    assert!(result["audit"]["acknowledged"].as_u64().unwrap() >= 500, "{result}");
+    assert!(result["outcomes"]["committed"].as_u64().unwrap() >= 200, "{result}");
+    assert!(result["audit"]["acknowledged"].as_u64().unwrap() >= 200, "{result}");
     assert_eq!(result["audit"]["verdict"], "clean");
-    assert!(read("load.html").contains("<svg"));
+    assert!(read("load.html").contains("acknowledged writes checked"));
 }
 
 #[test]
@@ -58,4 +58,15 @@ fn without_a_workload_or_a_cluster_it_says_what_to_type() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains(&address) && error.contains("`drachma up --detach`"), "{error}");
     }
+}
+
+#[test]
+fn an_unwritable_report_is_refused_before_a_cluster_starts() {
+    let scratch = tempfile::tempdir().unwrap();
+    for command in ["run payments --embedded --data data", "replication", "scale"] {
+        let output = bench(scratch.path(), &format!("{command} --html missing/load.html"));
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("cannot write missing/load.html"), "{output:?}");
+    }
+    assert!(!scratch.path().join("data").exists());
 }

@@ -39,7 +39,7 @@ impl Progress {
     }
 
     /// Sets the completed fraction, from 0 to 1.
-    pub(super) fn set_fraction(&mut self, fraction: f64) {
+    pub fn set_fraction(&mut self, fraction: f64) {
         if self.position.is_none() {
             self.bar.set_style(style("{elapsed:>4} {bar:12} {wide_msg}"));
             self.bar.set_length(BAR_STEPS);

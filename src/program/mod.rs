@@ -234,7 +234,7 @@ fn bench(arguments: Vec<OsString>) -> Outcome {
     // The load generator would not see earlier options, and might load another cluster than the one they name.
     if std::env::args_os().skip(2).len() > arguments.len() {
         return Err(Failure::usage("the options of `bench` belong at the end")
-            .hint("for example: `drachma bench run transfer --config cluster.toml`"));
+            .hint("for example: `drachma bench run payments --config cluster.toml`"));
     }
     exec_program("drachma-bench", arguments)
 }

@@ -76,7 +76,7 @@ pub(super) async fn bench(context: &Context, run: Option<&PausedRun<'_>>) -> Out
     if is_debug_build() {
         output::remark("This build is unoptimised; a release build is many times faster.");
     }
-    output::remark("For a full load test, type `bench run transfer --embedded --batch 1 --clients 16 --duration 5s`.");
+    output::remark("For a full load test, type `bench run payments --embedded --accounts 1000 --duration 5s`.");
     Ok(exit)
 }
 

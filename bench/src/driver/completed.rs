@@ -1,70 +1,195 @@
 //! Completed client operations and their results.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use drachma_workload::Observation;
+use serde::{Deserialize, Serialize};
 
 use super::WorkloadError;
 
+/// The cause of a request that got no response within its timeout.
+pub const TIMED_OUT: &str = "timed out";
+/// The cause of a request whose client has stopped waiting, because the run was over.
+pub const ABANDONED: &str = "no response when the run ended";
+
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum OperationKind {
-    Create,
-    /// A transfer, or a batch of them.
+    /// Opens or funds the workload's accounts. Every client does that once, so it is no part of the load.
+    Setup,
+    /// A raw transfer, or a batch of them.
     Transfer,
+    /// A named payment over HTTP, or a batch of them.
+    Payment,
     Balance,
     /// Reads several accounts at once.
     Snapshot,
     /// Reads keys and accounts at once.
     Query,
     Transaction,
+    /// A request of a mixed workload that was due, but never drawn.
+    Unsent,
 }
 
 impl OperationKind {
     pub const fn as_str(self) -> &'static str {
         match self {
-            OperationKind::Create => "create",
+            OperationKind::Setup => "setup",
             OperationKind::Transfer => "transfer",
+            OperationKind::Payment => "payment",
             OperationKind::Balance => "balance",
             OperationKind::Snapshot => "snapshot",
             OperationKind::Query => "query",
             OperationKind::Transaction => "transaction",
+            OperationKind::Unsent => "unsent",
         }
     }
 }
 
-/// Single operations by their result; a batch counts once per transfer.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+/// The ways in which an operation can fail.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FailureKind {
+    /// The ledger has decided against it.
+    Rejected,
+    /// The cluster did not take the request, for example because the user lacks a right.
+    Refused,
+    /// There was no final response, so it may have taken effect.
+    Unknown,
+    /// It was due, but no client was free to send it.
+    Unsent,
+}
+
+impl FailureKind {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            FailureKind::Rejected => "rejected",
+            FailureKind::Refused => "refused",
+            FailureKind::Unknown => "unknown",
+            FailureKind::Unsent => "unsent",
+        }
+    }
+}
+
+/// The operations that have failed for one cause.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct FailureCount {
+    pub outcome: FailureKind,
+    /// The code of a rejection or of an HTTP error, such as `exceeds_credits`, or a few words, such as `timed out`.
+    pub cause: String,
+    pub count: u64,
+}
+
+/// Single operations by their result; a batch counts once per transfer or payment.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct OutcomeCounts {
+    /// Writes that have taken effect, other than holds.
     pub committed: u64,
-    pub rejected: u64,
-    /// Rejected because their ids belong to others.
-    pub conflicts: u64,
+    /// Holds that were placed. They reserve money, but move none.
+    pub held: u64,
     /// Reads with a response.
     pub read: u64,
-    /// Without a final response.
+    /// Writes that had committed before they were sent, under the same id, and so moved nothing.
+    pub replayed: u64,
+    pub rejected: u64,
+    pub refused: u64,
     pub unknown: u64,
+    pub unsent: u64,
+    /// The last four by their causes.
+    pub failures: Vec<FailureCount>,
+    /// How often an operation was sent again.
     pub retries: u64,
+    /// Those of the `committed` whose retry got a replay, presumably of their own first attempt.
+    #[serde(skip)]
+    pub replayed_retries: u64,
 }
 
 impl OutcomeCounts {
     pub fn all(&self) -> u64 {
-        self.committed + self.rejected + self.conflicts + self.read + self.unknown
+        self.done() + self.replayed + self.failed()
+    }
+
+    /// The operations that count as throughput.
+    pub fn done(&self) -> u64 {
+        self.committed + self.held + self.read
+    }
+
+    pub fn failed(&self) -> u64 {
+        self.rejected + self.refused + self.unknown + self.unsent
+    }
+
+    /// Counts a write that the cluster has reported as committed.
+    pub fn commit(&mut self, confirmation: Confirmation) {
+        match confirmation {
+            Confirmation::Fresh => self.committed += 1,
+            Confirmation::Replay => self.replayed += 1,
+            Confirmation::ReplayAfterRetry => {
+                self.committed += 1;
+                self.replayed_retries += 1;
+            }
+        }
+    }
+
+    pub fn fail(&mut self, outcome: FailureKind, cause: impl Display, count: u64) {
+        *match outcome {
+            FailureKind::Rejected => &mut self.rejected,
+            FailureKind::Refused => &mut self.refused,
+            FailureKind::Unknown => &mut self.unknown,
+            FailureKind::Unsent => &mut self.unsent,
+        } += count;
+        let cause = cause.to_string();
+        match self.failures.iter_mut().find(|known| known.outcome == outcome && known.cause == cause) {
+            Some(known) => known.count += count,
+            None => self.failures.push(FailureCount { outcome, cause, count }),
+        }
     }
 
     pub fn add(&mut self, other: &OutcomeCounts) {
         self.committed += other.committed;
-        self.rejected += other.rejected;
-        self.conflicts += other.conflicts;
+        self.held += other.held;
         self.read += other.read;
-        self.unknown += other.unknown;
+        self.replayed += other.replayed;
         self.retries += other.retries;
+        self.replayed_retries += other.replayed_retries;
+        for FailureCount { outcome, cause, count } in &other.failures {
+            self.fail(*outcome, cause, *count);
+        }
+    }
+
+    /// Stops counting replays after a retry as committed. If a run repeats the ids of an earlier one, they prove
+    /// nothing.
+    pub fn distrust_replays(&mut self) {
+        self.committed -= self.replayed_retries;
+        self.replayed += std::mem::take(&mut self.replayed_retries);
+    }
+}
+
+/// How the cluster has reported a write as committed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Confirmation {
+    Fresh,
+    /// The first attempt found the write committed.
+    Replay,
+    /// A later attempt did.
+    ReplayAfterRetry,
+}
+
+impl Confirmation {
+    pub fn of(is_replayed: bool, attempts: u32) -> Confirmation {
+        match (is_replayed, attempts) {
+            (false, _) => Confirmation::Fresh,
+            (true, 0 | 1) => Confirmation::Replay,
+            (true, _) => Confirmation::ReplayAfterRetry,
+        }
     }
 }
 
 #[derive(Debug)]
 pub struct CompletedOperation {
     pub kind: OperationKind,
+    /// The number of groups that it involves; zero if that is unknown.
     pub groups: usize,
+    /// The time from its first attempt to its end.
     pub latency: Duration,
     pub counts: OutcomeCounts,
     /// The operation and its result, if it only concerned accounts.

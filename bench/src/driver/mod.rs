@@ -5,6 +5,7 @@
 mod completed;
 mod setup;
 
+use std::future::pending;
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Linked, Status};
@@ -19,7 +20,10 @@ use drachma_workload::spec::{ClientWorkload, WorkloadSpec};
 use drachma_workload::transfer::HOLD_CODE;
 use drachma_workload::{Answer, Observation, Operation, Workload};
 
-pub use completed::{CompletedOperation, OperationKind, OutcomeCounts};
+pub use completed::{
+    ABANDONED, CompletedOperation, Confirmation, FailureCount, FailureKind, OperationKind, OutcomeCounts, TIMED_OUT,
+};
+pub use setup::DataError;
 
 const HOLD_TIMEOUT: Span = Span::from_millis(10_000);
 
@@ -61,9 +65,20 @@ impl WorkloadDriver {
         client: &Client,
         timeout: Option<Duration>,
     ) -> Option<CompletedOperation> {
+        self.next_until(generator, client, timeout, pending()).await
+    }
+
+    /// Like `next`, but stops waiting when `abandon` completes. The operation's outcome is then unknown.
+    pub async fn next_until(
+        &self,
+        generator: &mut ClientWorkload,
+        client: &Client,
+        timeout: Option<Duration>,
+        abandon: impl Future<Output = ()>,
+    ) -> Option<CompletedOperation> {
         match generator {
-            ClientWorkload::Accounts(generator) => self.operation(generator.as_mut(), client, timeout).await,
-            ClientWorkload::Keys(generator) => Box::pin(self.job(generator.as_mut(), client, timeout)).await,
+            ClientWorkload::Accounts(generator) => self.operation(generator.as_mut(), client, timeout, abandon).await,
+            ClientWorkload::Keys(generator) => Box::pin(self.job(generator.as_mut(), client, timeout, abandon)).await,
         }
     }
 
@@ -72,14 +87,22 @@ impl WorkloadDriver {
         generator: &mut (dyn Workload + Send),
         client: &Client,
         timeout: Option<Duration>,
+        abandon: impl Future<Output = ()>,
     ) -> Option<CompletedOperation> {
         let operation = generator.next()?;
-        let kind = kind_of(&operation);
+        let kind = self.kind_of(&operation);
         let groups = self.groups_of(client, &operation);
         let started_at = Instant::now();
-        let (answer, retries) = execute(client, &operation, timeout).await;
+        let mut counts = OutcomeCounts::default();
+        let answer = tokio::select! {
+            biased;
+            answer = execute(client, &operation, timeout, &mut counts) => answer,
+            () = abandon => {
+                counts.fail(FailureKind::Unknown, ABANDONED, operations_in(&operation));
+                Answer::Unknown
+            }
+        };
         let latency = started_at.elapsed();
-        let counts = OutcomeCounts { retries, ..counts_of(&operation, &answer) };
         let observed = Observation { operation, answer };
         generator.on_result(&observed);
         let is_snapshot = matches!(observed.answer, Answer::Snapshot(_));
@@ -92,53 +115,51 @@ impl WorkloadDriver {
         generator: &mut (dyn JobGenerator + Send),
         client: &Client,
         timeout: Option<Duration>,
+        abandon: impl Future<Output = ()>,
     ) -> Option<CompletedOperation> {
         let job = generator.next()?;
-        let started_at = Instant::now();
-        let mut counts = OutcomeCounts::default();
-        let mut violation = None;
-        let (kind, groups, ended) = match &job {
+        let (kind, groups) = match &job {
             Job::Query(reads) => {
-                let groups =
-                    self.count_groups(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
-                let ended = match client.query(reads, timeout).await {
-                    Ok(replies) => {
-                        violation = self.workload.check_read(&replies).err();
-                        counts.read = 1;
-                        JobResult::Replies(replies)
-                    }
-                    Err(_) => JobResult::Unknown,
-                };
-                (OperationKind::Query, groups, ended)
+                let subjects = reads.iter().flat_map(|read| read.subjects().into_iter().flatten());
+                (OperationKind::Query, self.count_groups(client, subjects))
             }
             Job::Transact(transaction) => {
-                let groups = self.count_groups(client, transaction.subjects());
-                let done = client.transact(transaction, timeout).await;
-                counts.retries = u64::from(done.attempts.saturating_sub(1));
-                let ended = match done.status {
-                    Status::Committed => {
-                        counts.committed = 1;
-                        JobResult::Replies(done.replies.unwrap_or_default())
-                    }
-                    Status::Rejected(reason) => {
-                        counts.rejected = 1;
-                        JobResult::Rejected(reason)
-                    }
-                    // Ids are random, so a conflict would be a bug of the cluster.
-                    Status::IdConflict(_) => {
-                        counts.conflicts = 1;
-                        violation = Some(format!("{}: the id belongs to another transaction", transaction.id));
-                        JobResult::Rejected(Reason::IdConflict)
-                    }
-                    Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => JobResult::Unknown,
-                };
-                (OperationKind::Transaction, groups, ended)
+                (OperationKind::Transaction, self.count_groups(client, transaction.subjects()))
+            }
+        };
+        let started_at = Instant::now();
+        let mut counts = OutcomeCounts::default();
+        let result = tokio::select! {
+            biased;
+            result = execute_job(client, &job, timeout, &mut counts) => result,
+            () = abandon => {
+                counts.fail(FailureKind::Unknown, ABANDONED, 1);
+                JobResult::Unknown
             }
         };
         let latency = started_at.elapsed();
-        counts.unknown = u64::from(ended == JobResult::Unknown);
-        generator.on_result(&ended);
+        let violation = match (&job, &result) {
+            (Job::Query(_), JobResult::Replies(replies)) => self.workload.check_read(replies).err(),
+            // Ids are random, so a conflict would be a bug of the cluster.
+            (Job::Transact(transaction), JobResult::Rejected(Reason::IdConflict)) => {
+                Some(format!("{}: the id belongs to another transaction", transaction.id))
+            }
+            _ => None,
+        };
+        generator.on_result(&result);
         Some(CompletedOperation { kind, groups, latency, counts, observed: None, violation })
+    }
+
+    fn kind_of(&self, operation: &Operation) -> OperationKind {
+        match (operation, &self.workload) {
+            (Operation::CreateAccounts(_), _) => OperationKind::Setup,
+            (Operation::Transfers(transfers), WorkloadSpec::Bank(bank)) if *transfers == bank.funding() => {
+                OperationKind::Setup
+            }
+            (Operation::Transfers(_), _) => OperationKind::Transfer,
+            (Operation::Read(_), _) => OperationKind::Balance,
+            (Operation::Snapshot(_), _) => OperationKind::Snapshot,
+        }
     }
 
     fn groups_of(&self, client: &Client, operation: &Operation) -> usize {
@@ -172,42 +193,59 @@ impl WorkloadDriver {
     }
 }
 
-fn kind_of(operation: &Operation) -> OperationKind {
+/// The number of single operations in a request.
+fn operations_in(operation: &Operation) -> u64 {
     match operation {
-        Operation::CreateAccounts(_) => OperationKind::Create,
-        Operation::Transfers(_) => OperationKind::Transfer,
-        Operation::Read(_) => OperationKind::Balance,
-        Operation::Snapshot(_) => OperationKind::Snapshot,
+        Operation::CreateAccounts(accounts) => accounts.len() as u64,
+        Operation::Transfers(transfers) => transfers.len() as u64,
+        Operation::Read(_) | Operation::Snapshot(_) => 1,
     }
 }
 
-/// The result of an operation, and the number of retries.
-async fn execute(client: &Client, operation: &Operation, timeout: Option<Duration>) -> (Answer, u64) {
-    let retries = |attempts: u32| u64::from(attempts.saturating_sub(1));
+/// Sends an operation. It changes `counts` only once it has the result.
+async fn execute(
+    client: &Client,
+    operation: &Operation,
+    timeout: Option<Duration>,
+    counts: &mut OutcomeCounts,
+) -> Answer {
     // Rare cases are boxed: futures are moved, and are as large as their largest part.
     match operation {
         Operation::CreateAccounts(accounts) => {
             let results = Box::pin(client.create_accounts(accounts, timeout)).await;
-            (Answer::Created(results.into_iter().map(Result::ok).collect()), 0)
+            for result in &results {
+                match result {
+                    Ok(CreateResult::Created) => counts.commit(Confirmation::Fresh),
+                    Ok(CreateResult::Exists) => counts.commit(Confirmation::Replay),
+                    Ok(_) => counts.fail(FailureKind::Refused, "cannot create an account", 1),
+                    Err(status) => count_failure(counts, client, *status),
+                }
+            }
+            Answer::Created(results.into_iter().map(Result::ok).collect())
         }
         Operation::Transfers(transfers) => {
-            let outcome = |status| match status {
-                Status::Committed => Some(Outcome::Committed),
-                Status::Rejected(reason) => Some(Outcome::Rejected(reason)),
-                Status::IdConflict(_) => Some(Outcome::Rejected(Reason::IdConflict)),
-                Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => None,
-            };
             let answers = if transfers.iter().any(|transfer| transfer.code == HOLD_CODE) {
                 Box::pin(client.linked(&with_holds(transfers), timeout)).await
             } else {
                 client.transfers(transfers, timeout).await
             };
-            let repeated = answers.iter().map(|answer| retries(answer.attempts)).sum();
-            (Answer::Transfers(answers.iter().map(|answer| outcome(answer.status)).collect()), repeated)
+            for (transfer, answer) in transfers.iter().zip(&answers) {
+                counts.retries += retries(answer.attempts);
+                let confirmation = Confirmation::of(answer.replayed, answer.attempts);
+                match answer.status {
+                    Status::Committed if transfer.code == HOLD_CODE && confirmation != Confirmation::Replay => {
+                        counts.held += 1;
+                    }
+                    Status::Committed => counts.commit(confirmation),
+                    status => count_failure(counts, client, status),
+                }
+            }
+            Answer::Transfers(answers.iter().map(|answer| outcome_of(answer.status)).collect())
         }
         Operation::Read(account) => {
             let answer = client.read(*account, timeout).await;
-            (answer.account.map_or(Answer::Unknown, Answer::Read), retries(answer.attempts))
+            counts.retries = retries(answer.attempts);
+            count_read(counts, client, answer.account).map_or(Answer::Unknown, Answer::Read)
         }
         Operation::Snapshot(accounts) => {
             let reads: Vec<TxnOperation> = accounts.iter().map(|account| TxnOperation::Read(*account)).collect();
@@ -215,11 +253,77 @@ async fn execute(client: &Client, operation: &Operation, timeout: Option<Duratio
                 Reply::Account(account) => Some(account),
                 _ => None,
             };
-            match Box::pin(client.query(&reads, timeout)).await {
-                Ok(replies) => (Answer::Snapshot(replies.into_iter().map(account).collect()), 0),
-                Err(_) => (Answer::Unknown, 0),
+            let read = Box::pin(client.query(&reads, timeout)).await;
+            match count_read(counts, client, read) {
+                Some(replies) => Answer::Snapshot(replies.into_iter().map(account).collect()),
+                None => Answer::Unknown,
             }
         }
+    }
+}
+
+/// Sends a job. It changes `counts` only once it has the result.
+async fn execute_job(client: &Client, job: &Job, timeout: Option<Duration>, counts: &mut OutcomeCounts) -> JobResult {
+    match job {
+        Job::Query(reads) => {
+            let read = client.query(reads, timeout).await;
+            count_read(counts, client, read).map_or(JobResult::Unknown, JobResult::Replies)
+        }
+        Job::Transact(transaction) => {
+            let answer = client.transact(transaction, timeout).await;
+            counts.retries = retries(answer.attempts);
+            match answer.status {
+                Status::Committed => counts.commit(Confirmation::of(answer.replayed, answer.attempts)),
+                status => count_failure(counts, client, status),
+            }
+            match outcome_of(answer.status) {
+                Some(Outcome::Committed) => JobResult::Replies(answer.replies.unwrap_or_default()),
+                Some(Outcome::Rejected(reason)) => JobResult::Rejected(reason),
+                None => JobResult::Unknown,
+            }
+        }
+    }
+}
+
+fn retries(attempts: u32) -> u64 {
+    u64::from(attempts.saturating_sub(1))
+}
+
+fn outcome_of(status: Status) -> Option<Outcome> {
+    match status {
+        Status::Committed => Some(Outcome::Committed),
+        Status::Rejected(reason) => Some(Outcome::Rejected(reason)),
+        Status::IdConflict(_) => Some(Outcome::Rejected(Reason::IdConflict)),
+        Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => None,
+    }
+}
+
+fn count_read<T>(counts: &mut OutcomeCounts, client: &Client, read: Result<T, Status>) -> Option<T> {
+    match &read {
+        Ok(_) => counts.read += 1,
+        Err(status) => count_failure(counts, client, *status),
+    }
+    read.ok()
+}
+
+/// Counts an operation whose status is not `Committed`.
+fn count_failure(counts: &mut OutcomeCounts, client: &Client, status: Status) {
+    let outcome = match status {
+        Status::Rejected(_) | Status::IdConflict(_) => FailureKind::Rejected,
+        Status::Denied => FailureKind::Refused,
+        _ => FailureKind::Unknown,
+    };
+    counts.fail(outcome, cause_of(client, status), 1);
+}
+
+/// Why a request has not succeeded, in a word or a few.
+pub fn cause_of(client: &Client, status: Status) -> String {
+    match status {
+        Status::Rejected(reason) => reason.to_string(),
+        Status::Unavailable if client.refusal().is_some() => "certificate refused".to_owned(),
+        Status::Unavailable => "no quorum".to_owned(),
+        Status::Unknown => TIMED_OUT.to_owned(),
+        Status::Committed | Status::Accepted | Status::IdConflict(_) | Status::Denied => status.name().to_owned(),
     }
 }
 
@@ -230,37 +334,4 @@ fn with_holds(transfers: &[Transfer]) -> Vec<Linked> {
         _ => TxnOperation::Transfer(*transfer),
     };
     transfers.iter().map(|transfer| Linked { operation: operation(transfer), linked: false }).collect()
-}
-
-fn counts_of(operation: &Operation, answer: &Answer) -> OutcomeCounts {
-    let mut counts = OutcomeCounts::default();
-    match answer {
-        Answer::Created(results) => {
-            for result in results {
-                match result {
-                    Some(CreateResult::Created | CreateResult::Exists) => counts.committed += 1,
-                    _ => counts.unknown += 1,
-                }
-            }
-        }
-        Answer::Transfers(outcomes) => {
-            for outcome in outcomes {
-                match outcome {
-                    Some(Outcome::Committed) => counts.committed += 1,
-                    Some(Outcome::Rejected(Reason::IdConflict)) => counts.conflicts += 1,
-                    Some(Outcome::Rejected(_)) => counts.rejected += 1,
-                    None => counts.unknown += 1,
-                }
-            }
-        }
-        Answer::Read(_) | Answer::Snapshot(_) => counts.read = 1,
-        Answer::Unknown => {
-            counts.unknown = match operation {
-                Operation::CreateAccounts(accounts) => accounts.len() as u64,
-                Operation::Transfers(transfers) => transfers.len() as u64,
-                Operation::Read(_) | Operation::Snapshot(_) => 1,
-            }
-        }
-    }
-    counts
 }

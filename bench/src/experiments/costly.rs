@@ -46,13 +46,13 @@ const VALUES: usize = REPLIES_LIMIT / VALUE_LIMIT - 1;
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Exit status: 0 done; 1 a transfer failed, or the audit found an error; 2 wrong options.")]
 pub(crate) struct CostlyOptions {
-    /// Replicas in each of the two groups.
+    /// Replicas in each of the two groups
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     replicas: u64,
-    /// Costly requests in flight, each on its own connection.
+    /// Costly requests in flight, each on its own connection
     #[arg(long, default_value_t = 8, value_name = "COUNT")]
     in_flight: usize,
-    /// How long to send each kind of request.
+    /// How long to send each kind of request
     #[arg(long, default_value = "3s", value_name = "DURATION", value_parser = units::parse)]
     duration: Duration,
     /// Directory for the nodes' data [default: a temporary one]

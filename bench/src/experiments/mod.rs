@@ -5,6 +5,7 @@
 pub(crate) mod costly;
 pub(crate) mod objects;
 pub(crate) mod payer;
+pub(crate) mod replication;
 pub(crate) mod scale;
 mod spread;
 pub(crate) mod stream;

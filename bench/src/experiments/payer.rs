@@ -1,9 +1,12 @@
 //! A client that sends one kind of payment, raw or named, in the binary protocol or over HTTP.
 
+use std::future::pending;
 use std::rc::Rc;
+use std::time::Duration;
 
 use drachma::cli::exit::Failure;
-use drachma_bench::http::{Connection, HttpEndpoints, LEDGER, LEDGER_NUMBER, account};
+use drachma_bench::driver::cause_of;
+use drachma_bench::http::{HttpEndpoints, LEDGER, LEDGER_NUMBER, account};
 use drachma_client::books::{AccountName, Books, Leg, Payment, TxnName};
 use drachma_client::{Answer, Status, Transfer};
 use drachma_protocol::ids::{AccountId, TransferId};
@@ -11,10 +14,15 @@ use drachma_protocol::model::PlaceHold;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 
+use crate::payments::{Paid, PaymentClient};
+use crate::summary;
+
 /// The transfers in a batch of raw ones.
 const RAW_BATCH: u64 = 2_000;
 /// The timeout of a raw hold: longer than a measurement, so that none expires during it.
 const HOLD_TIMEOUT: Span = Span::from_millis(600_000);
+/// How long a payment over HTTP is repeated.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 /// One of this many committed transfers is kept for the audit.
 const AUDIT_ONE_IN: u128 = 64;
 
@@ -28,8 +36,8 @@ pub(crate) enum PaymentKind {
     RawHold,
     /// One named payment, in the binary protocol.
     Named(Home),
-    /// `POST /transactions`, on a connection of its own.
-    Http(Home),
+    /// A payment over HTTP, as the workload `payments` makes it.
+    Http,
 }
 
 /// Where the outcome of a name is recorded.
@@ -69,35 +77,33 @@ pub(crate) fn pair(rng: &mut Rng, count: u64) -> [u64; 2] {
 pub(crate) struct Payer {
     kind: PaymentKind,
     books: Books,
-    http: Option<Connection>,
+    http: Option<Box<PaymentClient>>,
     draw: AccountSampler,
     rng: Rng,
     retries: u64,
-    /// A sample of its committed raw transfers.
+    /// A sample of its committed payments, for the audit.
     pub(crate) acknowledged: Vec<Transfer>,
 }
 
 impl Payer {
     /// Payments over HTTP need the endpoints in `site`, among which `turn` selects the node.
-    pub(crate) async fn new(
+    pub(crate) fn new(
         kind: PaymentKind,
         draw: &AccountSampler,
         books: &Books,
         site: Option<&HttpEndpoints>,
         turn: u64,
     ) -> Result<Payer, Failure> {
-        let http = match (kind, site) {
-            (PaymentKind::Http(_), Some(site)) => Some(site.connect(turn).await?),
-            _ => None,
-        };
-        let rng = Rng::new(drachma::id::random()? as u64);
+        let mut rng = Rng::new(drachma::id::random()? as u64);
+        let site = site.filter(|_| kind == PaymentKind::Http);
+        let http = site.map(|site| Box::new(PaymentClient::new(site, turn, HTTP_TIMEOUT, rng.next_u64())));
         Ok(Payer { kind, books: books.clone(), http, draw: draw.clone(), rng, retries: 0, acknowledged: Vec::new() })
     }
 
-    /// How often this client has resent a payment. For named payments, only replayed results and retries after a 429 or
-    /// 503 are counted.
+    /// How often this client has resent a payment. For named payments in the binary protocol, only replayed results are
+    /// counted.
     pub(crate) fn retries(&self) -> u64 {
-        self.retries + self.http.as_ref().map_or(0, Connection::repeats)
+        self.retries
     }
 
     /// Sends one request, and returns the number of its payments.
@@ -132,12 +138,22 @@ impl Payer {
                 self.retries += u64::from(receipt.replayed);
                 Ok(1)
             }
-            PaymentKind::Http(home) => {
-                let [from, to] = (self.draw)(&mut self.rng);
-                let name = self.name(home, from)?;
-                Box::pin(self.connection().pay(name.as_str(), from, to, 1)).await.map_err(Failure::failed).map(|()| 1)
-            }
+            PaymentKind::Http => Box::pin(self.pay_over_http()).await.map(|()| 1),
         }
+    }
+
+    async fn pay_over_http(&mut self) -> Result<(), Failure> {
+        let pair = (self.draw)(&mut self.rng);
+        let client = self.http.as_mut().expect("this kind of payer has a client");
+        let Paid { counts, acknowledged } = client.pay(&[pair], pending()).await;
+        self.retries += counts.retries;
+        let [key] = acknowledged[..] else {
+            return Err(Failure::failed(format!("a payment has failed: {}", summary::failures(&counts))));
+        };
+        if self.rng.next_u128().is_multiple_of(AUDIT_ONE_IN) {
+            self.acknowledged.push(key.for_audit(&self.books.client().map().map));
+        }
+        Ok(())
     }
 
     fn transfer(&mut self) -> Transfer {
@@ -150,7 +166,7 @@ impl Payer {
         self.retries += u64::from(answer.attempts.saturating_sub(1));
         match answer.status {
             Status::Committed => Ok(()),
-            status => Err(Failure::failed(format!("a transfer has not committed: {status:?}"))),
+            status => Err(Failure::failed(format!("a transfer has failed: {}", cause_of(self.books.client(), status)))),
         }
     }
 
@@ -176,9 +192,5 @@ impl Payer {
         let [from, to] = (self.draw)(&mut self.rng);
         let leg = Leg::parse(LEDGER, &account(from), &account(to), "0.01").map_err(Failure::failed)?;
         Ok((self.name(home, from)?, Payment::of([leg])))
-    }
-
-    fn connection(&mut self) -> &mut Connection {
-        self.http.as_mut().expect("this work has a connection")
     }
 }

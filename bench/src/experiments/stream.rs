@@ -6,13 +6,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use clap::{Args, Parser};
+use clap::Args;
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::output::line;
 use drachma::local::temporary_directory;
 use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_backup::Backup;
-use drachma_bench::driver::{OperationKind, WorkloadDriver};
+use drachma_bench::driver::WorkloadDriver;
 use drachma_client::{ChangeCursor, ChangeFilter, Client};
 use drachma_config::TlsMode;
 use drachma_formats::units;
@@ -24,12 +24,13 @@ use tokio::time::{sleep, timeout};
 
 use super::spread::spread;
 use super::transfers::{HEADER, row};
-use crate::clients::{Clients, select_workload};
+use crate::clients::{Clients, Target, select_workload};
 use crate::cluster::{Cluster, configuration, output};
 use crate::cost::{ProcessUsage, UsageSnapshot, process_usage};
 use crate::options::Options;
 use crate::run::preload;
 use crate::stats::histogram;
+use crate::summary;
 
 /// The interval at which a process, and the end of a backup, are looked at.
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -80,19 +81,14 @@ pub(crate) struct StreamOptions {
     rounds: u64,
 }
 
-#[derive(Parser)]
-struct Run {
-    #[command(flatten)]
-    options: Options,
-}
-
 impl StreamOptions {
     /// The clients' options, as for `drachma-bench run`. Without a rate, they find the cluster's capacity.
     fn load(&self, rate: Option<u64>) -> Result<Options, Failure> {
-        let options = Run::try_parse_from(["run", "transfer", "--batch", "1"]).map_err(Failure::usage)?.options;
-        let StreamOptions { accounts, transfers: preload, clients, duration, .. } = *self;
-        let options = Options { accounts, preload, clients, rate, duration, ramp_up: duration / 10, ..options };
-        options.measurements().map_err(Failure::usage)?;
+        let StreamOptions { accounts, transfers, clients, duration, .. } = *self;
+        let load = format!("transfer --batch 1 --accounts {accounts} --preload {transfers} --clients {clients}");
+        let options = Options::parse(&load).map_err(Failure::usage)?;
+        let options = Options { rate, duration, ramp_up: duration / 10, ..options };
+        options.plans().map_err(Failure::usage)?;
         Ok(options)
     }
 
@@ -188,7 +184,8 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let load = bench.load(&steady).await?;
     let delays = subscribe(&subscriber, options.duration).await?;
     finish("clients beside a subscriber", load).await?;
-    latencies("from a change's date to the subscriber", &delays, options.duration)?;
+    let rate = delays.len() as f64 / options.duration.as_secs_f64();
+    line(format!("{:<44}{}", "from a change's date to the subscriber", row(rate, &delays)))?;
 
     // Write a long history, then time reading it, backing it up and verifying the backup.
     preload(&bench.client, &steady, 0).await?;
@@ -231,7 +228,8 @@ pub(crate) async fn measure(options: &StreamOptions) -> Outcome {
     let is_complete = bench.catch_up("catching up, restored").await? == changes;
     let audit = audit::audit(&bench.client, bench.cluster.opening(), std::iter::empty(), SETTLE_TIMEOUT).await;
     audit.findings.iter().try_for_each(line)?;
-    line(format!("the restored cluster has the same number of changes: {is_complete}; audit: {:?}", audit.verdict))?;
+    let number = if is_complete { "the same" } else { "A DIFFERENT" };
+    line(format!("the restored cluster has {number} number of changes; audit: {}", summary::describe_audit(&audit)))?;
     Ok(if is_complete && audit.verdict == AuditVerdict::Clean { Exit::Done } else { Exit::Failed })
 }
 
@@ -251,9 +249,9 @@ impl Bench<'_> {
         }
         self.seed += 1;
         let driver = Arc::new(WorkloadDriver::new(select_workload(options), &self.client));
-        let clients = Clients::start(options, self.seed, &driver, &connections);
+        let clients = Clients::start(options, self.seed, &driver, &Target::Binary(connections));
         sleep(3 * options.ramp_up).await;
-        clients.stats().begin();
+        clients.stats().begin(Instant::now());
         Ok(clients)
     }
 
@@ -287,8 +285,8 @@ impl Bench<'_> {
 
     async fn cpu_since(&self, before: &UsageSnapshot) -> String {
         let cost = UsageSnapshot::now(&self.client).await.since(before, None, 1);
-        let nodes = cost.of_nodes(self.client.map().nodes.iter().map(|entry| entry.node));
-        format!("CPU of the nodes {:.1} s, of this process {:.1} s", nodes / 1e6, (cost.cpu_us - nodes) / 1e6)
+        let nodes = cost.nodes_cpu_us.map_or_else(|| "unknown".to_owned(), |micros| format!("{:.1} s", micros / 1e6));
+        format!("CPU of the nodes {nodes}, of this process {:.1} s", cost.generator_cpu_us / 1e6)
     }
 
     /// Continues a backup, and shows how old its stored end gets once it has caught up.
@@ -347,24 +345,22 @@ async fn subscribe(client: &Client, duration: Duration) -> Result<Histogram<u64>
 
 /// Stops clients, and shows their latencies. Returns their rate.
 async fn finish(name: &str, mut clients: Clients) -> Result<u64, Failure> {
-    clients.stats().end();
-    clients.stop(RESPONSE_TIMEOUT).await;
+    clients.end(RESPONSE_TIMEOUT);
+    clients.have_stopped_within(RESPONSE_TIMEOUT).await;
     let stats = clients.into_stats().await;
-    match stats.counts.all() - stats.counts.committed {
-        0 => latencies(name, &stats.of_kind(OperationKind::Transfer), stats.wall()),
-        failed => Err(Failure::failed(format!("{name}: {} failed", drachma_admin::count(failed, "transfer")))),
+    if stats.counts.failed() > 0 {
+        return Err(Failure::failed(format!("{name}: transfers have failed: {}", summary::failures(&stats.counts))));
     }
-}
-
-fn latencies(name: &str, micros: &Histogram<u64>, length: Duration) -> Result<u64, Failure> {
-    line(format!("{name:<44}{}", row(micros, length)))?;
-    Ok((micros.len() as f64 / length.as_secs_f64()) as u64)
+    let rate = stats.counts_within.committed as f64 / stats.wall().as_secs_f64();
+    line(format!("{name:<44}{}", row(rate, &stats.latencies_of(|_| true))))?;
+    Ok(rate as u64)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::options::Cli;
+    use clap::Parser;
 
     fn output_with(restore: &str) -> String {
         format!(

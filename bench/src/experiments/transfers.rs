@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use drachma::cli::exit::{Exit, Outcome};
-use drachma::cli::output::{line, remark};
+use drachma::cli::output::{line, remark, significant};
 use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
@@ -79,7 +79,8 @@ impl Load {
 
     /// The rate and latencies of a set in a period, in the columns of [`HEADER`].
     pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
-        row(&self.latencies[period][set], length)
+        let latencies = &self.latencies[period][set];
+        row(latencies.len() as f64 / length.as_secs_f64(), latencies)
     }
 
     /// Begins the next period; the first one has the number 0.
@@ -98,10 +99,9 @@ impl Load {
 }
 
 /// The rate and latencies of a period's requests, in the columns of [`HEADER`].
-pub(crate) fn row(micros: &Histogram<u64>, length: Duration) -> String {
-    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| micros.value_at_quantile(quantile) as f64 / 1e3);
-    let rate = micros.len() as f64 / length.as_secs_f64();
-    format!("{rate:>10.0}{p50:>10.2}{p99:>10.2}{max:>10.2}")
+pub(crate) fn row(rate: f64, micros: &Histogram<u64>) -> String {
+    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| significant(micros.value_at_quantile(quantile) as f64 / 1e3));
+    format!("{:>10}{p50:>10}{p99:>10}{max:>10}", significant(rate))
 }
 
 /// Sends single transfers of a set until the load is over.

@@ -105,7 +105,7 @@ async fn run(options: &UpgradeOptions) -> Outcome {
     for (set, (_, payment_kind, is_local)) in KINDS.into_iter().enumerate() {
         let draw = draw(client.map().map, payment_kind, is_local);
         for _ in 0..options.clients {
-            let payer = Payer::new(payment_kind, &draw, &books, None, 0).await?;
+            let payer = Payer::new(payment_kind, &draw, &books, None, 0)?;
             clients.spawn_local(transfers::payments(payer, set, load.clone()));
         }
     }

@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 use drachma::cli::exit::{Exit, Failure, Outcome};
-use drachma::cli::output::line;
+use drachma::cli::output::{check_writable, line};
 use drachma_formats::units;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::experiments::payer::{Home, PaymentKind};
+use crate::interrupt::Interrupts;
+use crate::page;
 use cgroup::ParentCgroup;
 use report::Record;
 
@@ -75,15 +75,15 @@ pub(crate) struct ScaleOptions {
     /// Number of accounts [default: 100000; 10000 if they are named or form communities]
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(200..=10_000_000))]
     accounts: Option<u64>,
-    /// Look for a collapse instead: one usual run, then --rounds with three times the clients
-    #[arg(long, conflicts_with_all = ["results", "svg"])]
+    /// Test for a collapse under overload instead: one normal run, then --rounds with three times the clients
+    #[arg(long, conflicts_with_all = ["results", "html"])]
     overload: bool,
     /// Add each run to this file, as a line of JSON, and report all runs in it
     #[arg(long, value_name = "FILE")]
     results: Option<PathBuf>,
-    /// Draw capacity against groups in this file
+    /// Write a report with charts to this file, as a web page
     #[arg(long, value_name = "FILE")]
-    svg: Option<PathBuf>,
+    html: Option<PathBuf>,
     /// The cgroup in which to create those of the nodes [default: the root with the `cpu` controller]
     #[arg(long, value_name = "DIR")]
     cgroup: Option<PathBuf>,
@@ -103,7 +103,7 @@ enum Workload {
     Named,
     /// The same, with plain names, whose hash selects the home
     NamedHash,
-    /// Named payments over HTTP, with the payer as home
+    /// Payments over HTTP, as in `bench run payments`
     Http,
 }
 
@@ -115,7 +115,7 @@ impl Workload {
             Workload::Holds => PaymentKind::RawHold,
             Workload::Named => PaymentKind::Named(Home::Payer),
             Workload::NamedHash => PaymentKind::Named(Home::Hash),
-            Workload::Http => PaymentKind::Http(Home::Payer),
+            Workload::Http => PaymentKind::Http,
         }
     }
 
@@ -203,24 +203,26 @@ pub(crate) async fn measure(options: &ScaleOptions) -> Outcome {
     if options.duration.is_zero() {
         return Err(Failure::usage("--duration must be more than 0"));
     }
-    // Each HTTP client has a connection. If the limit stays too low, connecting says so.
-    let hard_limit = getrlimit(Resource::Nofile).maximum;
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: hard_limit, maximum: hard_limit });
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let work = async { if options.overload { overload(options).await } else { compare(options).await } };
+    options.html.iter().try_for_each(|path| check_writable(path))?;
     // Dropping a run ends its nodes and removes its cgroups.
-    tokio::select! {
-        biased;
-        _ = interrupt.recv() => Ok(Exit::Interrupted),
-        _ = terminate.recv() => Ok(Exit::Interrupted),
-        outcome = work => outcome,
+    let mut interrupts = Interrupts::listen()?;
+    if options.overload {
+        return interrupts.run(overload(options)).await.unwrap_or(Ok(Exit::Interrupted));
+    }
+    let mut records = options.results.as_deref().map(load).transpose()?.unwrap_or_default();
+    match interrupts.run(measure_rounds(options, &mut records)).await {
+        Some(Ok(())) => report(options, &records),
+        ended => {
+            if !records.is_empty() {
+                report(options, &records)?;
+            }
+            ended.transpose().map(|_| Exit::Interrupted)
+        }
     }
 }
 
-/// Measures every setup in each round, and reports them together with earlier results.
-async fn compare(options: &ScaleOptions) -> Outcome {
-    let mut records = options.results.as_deref().map(load).transpose()?.unwrap_or_default();
+/// Measures every setup in each round, and adds the runs to the `records`.
+async fn measure_rounds(options: &ScaleOptions, records: &mut Vec<Record>) -> Result<(), Failure> {
     let parent = (options.rounds > 0).then(|| options.parent()).transpose()?;
     for (round, parent) in (1..=options.rounds).zip(parent.iter().cycle()) {
         let mut rates: BTreeMap<Setup, f64> = BTreeMap::new();
@@ -241,14 +243,18 @@ async fn compare(options: &ScaleOptions) -> Outcome {
             records.push(record);
         }
     }
+    Ok(())
+}
+
+fn report(options: &ScaleOptions, records: &[Record]) -> Outcome {
     if records.is_empty() {
         return Err(Failure::usage("there are no runs to report; --rounds 0 needs --results with some"));
     }
-    line(report::table(&records))?;
-    if let Some(path) = &options.svg {
-        crate::run::write(path, &report::plot(&records).map_err(Failure::failed)?)?;
+    line(report::table(records))?;
+    if let Some(path) = &options.html {
+        page::write(path, &report::page(records))?;
     }
-    let advice = report::advice(&records);
+    let advice = report::advice(records);
     advice.iter().try_for_each(line)?;
     line(if advice.is_empty() {
         "The nodes were the limit in every row, and every audit was clean"

@@ -1,19 +1,16 @@
-//! Reports runs as a table in Markdown and as a plot.
+//! Reports runs as a table in Markdown and as a web page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use plotters::prelude::{
-    BLACK, ChartBuilder, Color, DrawingAreaErrorKind, IntoDrawingArea, LineSeries, Palette, Palette99, PathElement,
-    SVGBackend, SeriesLabelPosition, WHITE,
-};
+use drachma::cli::output::significant;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::run::{Bottleneck, ScaleMeasurement};
 use super::{Partners, Setup, Workload, word};
-use crate::experiments::spread::spread;
-
-/// The size of the plot for one kind of partners.
-const PANEL: (u32, u32) = (380, 380);
+use crate::conditions::{Host, ObservedCluster};
+use crate::experiments::spread::{median, spread};
+use crate::{page, summary};
 
 /// A run: a line in a file of results.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -49,11 +46,6 @@ impl Row<'_> {
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
 fn rows(records: &[Record]) -> BTreeMap<Setup, Row<'_>> {
     let mut rows = BTreeMap::new();
     for record in records {
@@ -81,9 +73,11 @@ fn limit_word(limit: Bottleneck) -> &'static str {
 pub(super) fn summary(setup: Setup, measured: &ScaleMeasurement) -> String {
     let ScaleMeasurement { rate, nodes_cpu_us, throttled, generator, sent_again, .. } = measured;
     format!(
-        "{}: {rate:.0}/s, nodes' CPU {nodes_cpu_us:.1} us, {sent_again} sent again, throttled {throttled:.0} %, generator \
-         {generator:.0} %, limit: {}",
+        "{}: {}/s, {} µs in the nodes, {sent_again} resent, throttled {throttled:.0} %, generator {generator:.0} %, \
+         limit: {}",
         title(setup),
+        significant(*rate),
+        significant(*nodes_cpu_us),
         limit_word(Bottleneck::of(*throttled, *generator))
     )
 }
@@ -92,7 +86,9 @@ pub(super) fn summary(setup: Setup, measured: &ScaleMeasurement) -> String {
 /// ratio. `None` unless a known share of payments needs exactly two groups.
 fn cost(setup: Setup, ratio: f64) -> Option<f64> {
     let groups = setup.groups as f64;
-    let is_known = setup.groups > 1 && setup.partners == Partners::Random && setup.workload != Workload::NamedHash;
+    let is_known = setup.groups > 1
+        && setup.partners == Partners::Random
+        && !matches!(setup.workload, Workload::NamedHash | Workload::Http);
     // Solves `ratio = groups / (1 + across * (cost - 1))`, where `across = 1 - 1 / groups` is the fraction of payments
     // across groups.
     is_known.then(|| 1.0 + (groups / ratio - 1.0) / (1.0 - 1.0 / groups))
@@ -100,8 +96,9 @@ fn cost(setup: Setup, ratio: f64) -> Option<f64> {
 
 /// A row for each setup, with medians; rates and ratios also with their minimum and maximum.
 pub(super) fn table(records: &[Record]) -> String {
-    let mut text = "| | replicas | accounts | quota, % | clients | runs | per second | against one group | cost across | nodes' CPU, us \
-                    | sent again | throttled, % | generator, % | limit |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|\n"
+    let mut text = "| | replicas | accounts | quota, % | clients | runs | per second | against one group \
+                    | cost across groups | nodes' processor time, µs | resent | throttled, % | generator, % | limit |\n\
+                    |---|---|---|---|---|---|---|---|---|---|---|---|---|---|\n"
         .to_owned();
     for (setup, row) in rows(records) {
         let cells = [
@@ -114,7 +111,7 @@ pub(super) fn table(records: &[Record]) -> String {
             spread(row.all(|run| run.measured.rate)),
             if setup.groups == 1 { "1".to_owned() } else { spread(row.all(Record::ratio)) },
             cost(setup, row.median(Record::ratio)).map_or_else(String::new, |cost| format!("{cost:.1}")),
-            format!("{:.1}", row.median(|run| run.measured.nodes_cpu_us)),
+            significant(row.median(|run| run.measured.nodes_cpu_us)),
             row.0.iter().map(|run| run.measured.sent_again).sum::<u64>().to_string(),
             format!("{:.0}", row.median(|run| run.measured.throttled)),
             format!("{:.0}", row.median(|run| run.measured.generator)),
@@ -138,67 +135,27 @@ pub(super) fn advice(records: &[Record]) -> Vec<String> {
     rows(records).into_iter().filter_map(warning).collect()
 }
 
-/// Plots capacity against groups as an SVG, with a panel for each kind of partners. It has only the rows in which the
-/// nodes were the bottleneck.
-pub(super) fn plot(records: &[Record]) -> Result<String, String> {
-    let valid = rows(records).into_iter().filter(|(setup, row)| setup.groups > 1 && row.limit() == Bottleneck::Nodes);
-    let several: Vec<&Record> = valid.flat_map(|(_, row)| row.0).collect();
-    if several.is_empty() {
-        return Err("there is nothing to draw without runs of several groups whose nodes were the limit".to_owned());
+/// The report as a web page.
+pub(super) fn page(records: &[Record]) -> String {
+    let mut data = Vec::new();
+    for (setup, row) in rows(records) {
+        data.push(json!({
+            "title": title(setup),
+            "setup": setup,
+            "runs": row.0.len(),
+            "rate": row.median(|run| run.measured.rate),
+            "ratio": row.median(Record::ratio),
+            "nodes_cpu_us": row.median(|run| run.measured.nodes_cpu_us),
+            "limit": limit_word(row.limit()),
+        }));
     }
-    let mut text = String::new();
-    draw(&mut text, &several).map_err(|error| format!("cannot draw the plot: {error}"))?;
-    Ok(text)
-}
-
-/// The median ratio by number of groups, for each workload and number of replicas.
-fn curves(records: &[&Record], partners: Partners) -> BTreeMap<(Workload, u64), Vec<(f64, f64)>> {
-    let mut ratios: BTreeMap<_, Vec<f64>> = BTreeMap::new();
-    for record in records.iter().filter(|record| record.setup.partners == partners) {
-        let Setup { workload, replicas, groups, .. } = record.setup;
-        ratios.entry(((workload, replicas), groups)).or_default().push(record.ratio());
-    }
-    let mut curves = BTreeMap::new();
-    for ((curve, groups), ratios) in ratios {
-        curves.entry(curve).or_insert_with(|| vec![(1.0, 1.0)]).push((groups as f64, median(ratios)));
-    }
-    curves
-}
-
-fn draw(text: &mut String, records: &[&Record]) -> Result<(), DrawingAreaErrorKind<std::io::Error>> {
-    let panels: BTreeSet<_> = records.iter().map(|record| record.setup.partners).collect();
-    let panels: Vec<_> = panels.into_iter().map(|partners| (partners, curves(records, partners))).collect();
-    let points = || panels.iter().flat_map(|(_, curves)| curves.values().flatten());
-    let right = points().map(|point| point.0).fold(1.0, f64::max);
-    let top = points().map(|point| point.1).fold(right, f64::max);
-    let whole = SVGBackend::with_string(text, (PANEL.0 * panels.len() as u32, PANEL.1)).into_drawing_area();
-    whole.fill(&WHITE)?;
-    for (area, (partners, curves)) in whole.split_evenly((1, panels.len())).iter().zip(&panels) {
-        let caption = match partners {
-            Partners::Random => "Random partners",
-            Partners::Local => "Local partners",
-            Partners::Communities => "Communities, after reshard apply",
-        };
-        let mut builder = ChartBuilder::on(area);
-        builder.caption(caption, ("sans-serif", 18)).margin(12).x_label_area_size(36).y_label_area_size(44);
-        let mut chart = builder.build_cartesian_2d(1.0..right, 0.0..top * 1.05)?;
-        let mut mesh = chart.configure_mesh();
-        mesh.light_line_style(WHITE).x_labels(right as usize).x_label_formatter(&|groups| format!("{groups:.0}"));
-        mesh.x_desc("groups").y_desc("capacity, relative to one group").draw()?;
-        let linear = ("linear".to_owned(), BLACK.mix(0.3), vec![(1.0, 1.0), (right, right)]);
-        let measured = curves.iter().map(|((workload, replicas), points)| {
-            let name = word(workload) + &if *replicas > 1 { format!(", {replicas} replicas") } else { String::new() };
-            // The third colour of the palette is a yellow that is hard to see.
-            let colour = *workload as usize + usize::from(*workload >= Workload::Holds);
-            (name, Palette99::pick(colour).to_rgba(), points.clone())
-        });
-        for (name, colour, points) in measured.chain([linear]) {
-            let series = chart.draw_series(LineSeries::new(points, colour.stroke_width(2)).point_size(2))?.label(name);
-            series.legend(move |(x, y)| PathElement::new([(x, y), (x + 16, y)], colour.stroke_width(2)));
-        }
-        chart.configure_series_labels().position(SeriesLabelPosition::UpperLeft).background_style(WHITE).draw()?;
-    }
-    whole.present()
+    let host = Host::this();
+    let is_debug_build = records.iter().any(|record| record.measured.is_debug_build);
+    let mut warnings =
+        summary::setup_warnings(&ObservedCluster { is_debug_build, ..ObservedCluster::default() }, &host);
+    warnings.extend(advice(records).iter().map(|warning| warning.trim_start_matches("warning: ").to_owned()));
+    let data = json!({ "rows": data, "warnings": warnings });
+    page::render("Throughput by number of groups", include_str!("page.js"), &data)
 }
 
 #[cfg(test)]
@@ -217,7 +174,7 @@ mod tests {
     fn each_run_is_compared_with_the_baseline_of_its_own_round() {
         let records = [record(2, 100.0, 100.0), record(2, 300.0, 200.0), record(2, 400.0, 800.0)];
         let text = table(&records);
-        assert!(text.contains("| 3 | **300** (100 to 400) | **1.00** (0.50 to 1.50) | 3.0 |"), "{text}");
+        assert!(text.contains("| 3 | **300** (100 to 400) | **1.00** (0.500 to 1.50) | 3.0 |"), "{text}");
         assert!(text.ends_with("| nodes |\n") && advice(&records).is_empty(), "{text}");
     }
 
@@ -228,18 +185,6 @@ mod tests {
         let expected = "warning: singles, random, 8 groups: the load generator was the limit; lower --quota";
         let records = [record(1, 100.0, 100.0), limited];
         assert_eq!(advice(&records), [expected]);
-        assert!(plot(&records).is_err(), "it is not drawn");
-    }
-
-    #[test]
-    fn saved_runs_are_drawn_with_a_panel_for_each_kind_of_partners() {
-        let mut local = record(4, 400.0, 100.0);
-        local.setup.partners = Partners::Local;
-        let saved = [record(1, 100.0, 100.0), record(4, 190.0, 100.0), local]
-            .map(|record| serde_json::to_string(&record).expect("it can be written"));
-        let records = saved.map(|line| serde_json::from_str::<Record>(&line).expect("it can be read"));
-        let text = plot(&records).expect("it can be drawn");
-        assert!(["<svg", "Random partners", "Local partners", "singles"].iter().all(|part| text.contains(part)));
-        assert!(plot(&records[..1]).is_err());
+        assert!(page(&records).contains("the load generator was the limit"));
     }
 }

@@ -24,8 +24,10 @@ use tokio::time::sleep;
 use super::cgroup::{Caps, ParentCgroup, Quota};
 use super::{Partners, ScaleOptions, Setup};
 use crate::cluster::{self, Cluster};
+use crate::conditions::ObservedCluster;
 use crate::cost::{UsageSnapshot, threads};
 use crate::experiments::payer::{AccountSampler, Payer, pair};
+use crate::summary::BUSY_GENERATOR;
 
 /// Connections to each node, which the clients share.
 const CONNECTIONS: usize = 2;
@@ -36,9 +38,6 @@ const EXEMPT_THREAD: &str = "log-prepare";
 const COMMUNITY: (u64, u64) = (10, 2);
 /// The payments per account from which the moves are planned.
 const SAMPLED: u64 = 10;
-/// From this percentage of a core on, the load generator limits the rate. The nodes may be throttled even then: under
-/// less load they write smaller log entries, and still use up their quota.
-const BUSY_GENERATOR: f64 = 75.0;
 /// A node is saturated if it uses up its quota in this percentage of the periods.
 const SATURATED: f64 = 80.0;
 
@@ -56,6 +55,9 @@ pub(super) struct ScaleMeasurement {
     pub(super) generator: f64,
     /// The number of retries in the whole run, including the warm-up.
     pub(super) sent_again: u64,
+    /// Whether the nodes were unoptimised.
+    #[serde(default)]
+    pub(super) is_debug_build: bool,
     /// Why a payment did not commit.
     #[serde(skip)]
     pub(super) failure: Option<String>,
@@ -73,7 +75,9 @@ pub(super) enum Bottleneck {
 impl Bottleneck {
     /// Takes the percentages of [`ScaleMeasurement`].
     pub(super) fn of(throttled: f64, generator: f64) -> Bottleneck {
-        if generator >= BUSY_GENERATOR {
+        // The nodes may be throttled even so: under less load they write smaller log entries, and still use up their
+        // quota.
+        if generator >= 100.0 * BUSY_GENERATOR {
             Bottleneck::Generator
         } else if throttled >= SATURATED {
             Bottleneck::Nodes
@@ -123,6 +127,7 @@ pub(super) async fn run(
     if nodes.len() as u64 != groups * replicas {
         return Err(Failure::failed(format!("only {} of {} nodes respond", nodes.len(), groups * replicas)));
     }
+    let is_debug_build = ObservedCluster::of(&cluster, &operator).await.is_debug_build;
     let exempt = |node| threads(node).filter(|thread| thread.name == EXEMPT_THREAD).map(|thread| thread.id).collect();
     // Cap the nodes before the load begins, so that no backlog is left from a time of higher speed.
     let caps = cgroups.cap(&nodes.iter().map(|node| (*node, exempt(*node))).collect::<Vec<_>>(), Quota(setup.quota))?;
@@ -145,7 +150,7 @@ pub(super) async fn run(
     if audit.verdict != AuditVerdict::Clean {
         return Err(Failure::failed(format!("the audit is not clean:\n{}", audit.findings.join("\n"))));
     }
-    Ok(ScaleMeasurement { sent_again, failure: progress.failure.take(), ..measured })
+    Ok(ScaleMeasurement { sent_again, is_debug_build, failure: progress.failure.take(), ..measured })
 }
 
 /// How the clients draw their accounts. For communities it moves the accounts first.
@@ -178,7 +183,7 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let plan = for_workload(&sample, &CurrentPlacement::new(operator.map().map), PLAN_LIMIT);
             let directory = temporary_directory()?;
             let file = directory.path().join("plan.txt");
-            crate::run::write(&file, &plan_file::write("", &plan.moves))?;
+            crate::page::write(&file, &plan_file::write("", &plan.moves))?;
             cluster::output("reshard apply", cluster.spawn("reshard apply", &[&file])?).await?;
             Ok(Rc::new(move |_| draw()))
         }
@@ -201,7 +206,7 @@ async fn payers(
         connections.push(Books::new(client));
     }
     for (turn, books) in (0..setup.clients * setup.groups).zip(connections.iter().cycle()) {
-        payers.push(Payer::new(kind, draw, books, site, turn).await?);
+        payers.push(Payer::new(kind, draw, books, site, turn)?);
     }
     Ok(payers)
 }
