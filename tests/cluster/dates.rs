@@ -183,6 +183,9 @@ fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
         old.scratch.assert_line(0, &line, "reaches into the future");
     }
 
+    let standby = format!("--config shape.toml backup restore {url} --standby --into standby");
+    old.scratch.assert_line(0, &standby, "has all changes of the backup. The backup is ");
+
     // The restored date is no agreement either: it may be that of a backup that is months old.
     let prepared = fs::read_to_string(prepared).unwrap();
     let skewed = with_clocks(&prepared, SKEW);
@@ -202,5 +205,44 @@ fn a_backup_with_dates_in_the_future_restores_to_the_true_date() {
     // The first change after this moment is one from the future, and the last payment follows it.
     let later = new.scratch.path("later");
     new.run_cli(0, &format!("backup {later} --create"));
-    new.assert_cli(2, &format!("backup restore {later} --at {} --prepare cut.toml", now().0), "would be lost");
+    let restore = format!("backup restore {later} --at {} --prepare cut.toml", (now() + MINUTE).0);
+    new.assert_cli(2, &restore, "would also drop 1 transaction dated earlier");
+}
+
+#[test]
+fn a_cut_at_a_date_names_the_earlier_payments_that_it_would_drop() {
+    let shape = with_clocks(&configuration(2, &[&[1], &[2]]), "clocks.n1 = \"50s\"\n");
+    let cluster = TestCluster::start("cut_with_skew", &shape);
+    cluster.commit(1, 1001, 1002);
+    // This takes g2's timestamps ahead, but not its dates.
+    cluster.commit(2, 1, 1001);
+    let ahead = cluster.last_date(G1, 1);
+    cluster.commit(3, 1001, 1002);
+    let straggler = cluster.last_date(G2, 1002);
+    cluster.run_cli(0, "backup backup --create");
+    let restore = |cut: &str, into: &str| format!("backup restore backup {cut} --standby --into {into} --output json");
+
+    let just_after = restore(&format!("--at {}", straggler.0 + 1), "near");
+    cluster.assert_cli(0, &just_after, "also leaving out 1 transaction dated earlier");
+
+    let refusal = cluster.run_cli(2, &restore(&format!("--at {}", ahead.0), "far"));
+    assert!(refusal.contains("would also drop 1 transaction dated earlier"), "{refusal}");
+    let mut restored = Vec::new();
+    for (index, way_out) in refusal.split('`').filter(|part| part.starts_with("--cursor")).enumerate() {
+        let output = cluster.run_cli(0, &restore(way_out, &format!("way-{index}")));
+        let report = super::shell::objects(output.lines().next().unwrap()).remove(0);
+        restored.push(report["transactions"].to_string().trim_matches('"').to_owned());
+    }
+    assert_eq!(restored, ["3", "1"], "{refusal}");
+}
+
+#[test]
+fn a_clock_that_is_ahead_does_not_hide_that_a_backup_ends_before_a_date() {
+    let shape = with_clocks(&configuration(2, &[&[1], &[2]]), "clocks.n1 = \"1h\"\n");
+    let cluster = TestCluster::start("cut_beyond_end", &shape);
+    cluster.commit(1, 1001, 1002);
+    cluster.commit(2, 1, 2);
+    cluster.run_cli(0, "backup backup --create");
+    let restore = format!("backup restore backup --at {} --prepare cut.toml", (now() + MINUTE).0);
+    cluster.assert_cli(2, &restore, "ends before this date");
 }

@@ -274,7 +274,8 @@ fn a_cut_before_a_word_that_matches_two_transactions_is_refused() {
     old.assert_cli(2, &restore("2b"), "`2b` matches several transactions");
     let cuts = ["1a@1", "3c", "1a@3"].map(|word| {
         let output = old.run_cli(0, &restore(word));
-        output.lines().find(|line| line.starts_with("Leaving out the changes from")).unwrap().to_owned()
+        let announced = output.lines().find(|line| line.starts_with("Leaving out")).unwrap();
+        announced.split_once(" of ").unwrap().1.to_owned()
     });
     assert!(cuts.is_sorted_by(|earlier, later| earlier < later), "{cuts:?}");
 }

@@ -15,11 +15,11 @@ use drachma_protocol::time::Date;
 use super::file::{self, CollectedNode, NodeUsers, SalvageFile};
 use super::report::RecoveryReport;
 use super::{MergeArgs, begin_directory, commit_rename, lock_directory, path_error, unfinished_path};
-use crate::cli::backups::warn_if_stale;
 use crate::cli::confirm;
 use crate::cli::exit::Failure;
 use crate::cli::output::{self, Format};
 use crate::cli::watch::StatusLine;
+use crate::commands::backup::restore::announce_age;
 
 /// The name of the result. It only exists once it is verified and confirmed.
 pub(super) const BACKUP: &str = "backup";
@@ -245,8 +245,7 @@ async fn salvage_from_backup(
     if !backup.has_keys() {
         output::remark(format!("warning: {url} ends within a gap of its keys, so some keys may be lost"));
     }
-    output::remark(format!("{url} has all changes before {}", date::show(backup.complete_before().0)));
-    warn_if_stale(backup.age());
+    announce_age(&backup);
     let mut collector = BackupCollector::new(backup.origin());
     let read = backup.each_part(|part, tip| collector.add(part, tip, |block| file.push(block)));
     with_progress(&backup, "read", read).await?;

@@ -1,18 +1,23 @@
 //! Finds the cut that the options of a restore name.
 
+use std::fmt;
+
 use clap::Args;
+use drachma_admin::count;
 use drachma_backup::Backup;
 use drachma_formats::date;
 use drachma_formats::literals::not_an_option;
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Change, TxnName};
 use drachma_protocol::stream::{ChangeCursor, CursorError};
-use drachma_protocol::time::{Date, GivenDate, Timestamp};
+use drachma_protocol::time::{Date, GivenDate, Span, Timestamp};
 
-use super::prepare::date_if_ahead;
 use crate::cli::backups::with_progress;
 use crate::cli::exit::Failure;
 use crate::cli::output;
+
+/// How far dates may be out of order in a healthy cluster under load. Refusing that would refuse almost every `--at`.
+const ORDINARY_SKEW: Span = Span::from_millis(1_000);
 
 #[derive(Args, Debug)]
 #[group(multiple = false)]
@@ -47,6 +52,12 @@ impl CutArgs {
         self.at.is_some() || self.before.is_some() || self.cursor.is_some()
     }
 
+    /// What a restore with these options contains. It names no date, because a cut's timestamp may be far ahead of the
+    /// dates of the changes that follow it.
+    pub(super) fn contents(&self) -> &'static str {
+        if self.is_given() { "the changes before the chosen cut" } else { "all changes of the backup" }
+    }
+
     /// The cut that the options name, or else the end of the backup at `url`.
     pub(super) async fn find(&self, backup: &Backup, url: &str) -> Result<Timestamp, Failure> {
         if let Some(cursor) = self.cursor {
@@ -67,10 +78,6 @@ fn beyond_end(backup: &Backup, noun: &str, url: &str) -> Failure {
         .hint(format!("`drachma backup verify {url}` shows what it has"))
 }
 
-fn announce(date: Date) {
-    output::remark(format!("Leaving out the changes from {} on", date::show(date.0)));
-}
-
 async fn at_cursor(backup: &Backup, cursor: ChangeCursor, url: &str) -> Result<Timestamp, Failure> {
     let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
     let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
@@ -80,35 +87,89 @@ async fn at_cursor(backup: &Backup, cursor: ChangeCursor, url: &str) -> Result<T
     if backup.proves(&cursor).await? { Ok(cut) } else { Err(Failure::usage(CursorError::Lost)) }
 }
 
+/// The cut before the first change with this date or a later one.
+///
+/// The stream is not in the order of dates, so that cut may also drop changes with earlier dates. This names them, and
+/// refuses if ordinary skew does not explain them.
 async fn at_date(backup: &Backup, date: Date, url: &str) -> Result<Timestamp, Failure> {
-    announce(date);
-    match backup.first_dated(date).await? {
-        Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
-        Some((cut, false)) if date_if_ahead(cut).is_some() => {
-            refuse_earlier_dates(backup, cut, date).await.map(|()| cut)
+    let shown = date::show(date.0);
+    let complete = backup.complete_before();
+    let Some((cut, is_first)) = backup.first_dated(date).await? else {
+        if date > complete {
+            return Err(beyond_end(backup, "date", url));
         }
-        Some((cut, false)) => Ok(cut),
-        None if date <= backup.complete_before() => Ok(backup.end()),
-        None => Err(beyond_end(backup, "date", url)),
+        output::remark(format!("The backup has no changes from {shown} on, so nothing is left out"));
+        return Ok(backup.end());
+    };
+    let option = |cut| format!("`--cursor {}`", ChangeCursor::before(backup.cluster(), cut));
+    let first_choice = format!("{} stops before the first change from {shown} on", option(cut));
+    let search = with_progress(backup.activity(), "searched", Stragglers::find(backup, cut, date));
+    let stragglers = search.await.map_err(|failure| failure.hint(&first_choice))?;
+    match &stragglers {
+        Some(found) if is_first || found.earliest + ORDINARY_SKEW < date => {
+            let reason = format!("a cut at {shown} would also drop {found}, because clocks were ahead or differed");
+            return Err(Failure::usage(reason).hint(format!(
+                "choose the cut yourself: {} keeps them, and with them some changes that have later dates; \
+                 {first_choice}, and drops them. See docs/operations/backup.md#choose-the-cut",
+                option(found.end)
+            )));
+        }
+        None if is_first => return Err(Failure::usage("the backup has no change before this date")),
+        // A clock that is ahead dates changes beyond the moment at which the backup ends.
+        _ if complete + ORDINARY_SKEW < date => return Err(beyond_end(backup, "date", url).hint(first_choice)),
+        _ => {}
+    }
+
+    output::remark(format!("Leaving out the changes from {shown} on"));
+    if let Some(found) = stragglers {
+        output::remark(format!(
+            "warning: also leaving out {found}, because the change stream has a later date before them. {} keeps them, \
+             and with them some changes that have later dates",
+            option(found.end)
+        ));
+    }
+    if complete < date {
+        output::remark(format!("warning: the backup may lack changes from {} on", date::show(complete.0)));
+    }
+    Ok(cut)
+}
+
+/// The transactions that follow a cut in the stream, although they are dated before the chosen moment.
+struct Stragglers {
+    count: u64,
+    earliest: Date,
+    /// The first cut that includes them all.
+    end: Timestamp,
+}
+
+impl Stragglers {
+    /// Reads from `cut` until the stream is complete up to `date`.
+    async fn find(backup: &Backup, cut: Timestamp, date: Date) -> Result<Option<Stragglers>, Failure> {
+        let mut found = Stragglers { count: 0, earliest: date, end: cut };
+        let mut windows = backup.windows(cut);
+        while let Some(window) = windows.next().await? {
+            for row in window.transactions().filter_map(<[Change]>::first).filter(|row| row.at.date < date) {
+                found.count += 1;
+                found.earliest = found.earliest.min(row.at.date);
+                found.end = row.at.timestamp.next();
+            }
+            if window.complete >= date {
+                break;
+            }
+        }
+        Ok((found.count > 0).then_some(found))
     }
 }
 
-/// Changes with true dates may follow those of a clock that was ahead. A cut at the first of the latter would drop them,
-/// although they are before the chosen date.
-async fn refuse_earlier_dates(backup: &Backup, cut: Timestamp, date: Date) -> Result<(), Failure> {
-    let mut windows = backup.windows(cut);
-    while let Some(window) = windows.next().await? {
-        if let Some(row) = window.rows.iter().find(|row| row.at.timestamp >= cut && row.at.date < date) {
-            let reason = format!("{} follows changes that are dated in the future, and would be lost", describe(row));
-            return Err(Failure::usage(reason).hint("choose the cut with --before or --cursor"));
-        }
+impl fmt::Display for Stragglers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} dated earlier (back to {})", count(self.count, "transaction"), date::show(self.earliest.0))
     }
-    Ok(())
 }
 
 async fn before_transaction(backup: &Backup, text: &str, url: &str) -> Result<Timestamp, Failure> {
     let row = with_progress(backup.activity(), "searched", find_transaction(backup, text, url)).await?;
-    announce(row.at.date);
+    output::remark(format!("Leaving out {}, and all that follows it in the change stream", describe(&row)));
     Ok(row.at.timestamp)
 }
 

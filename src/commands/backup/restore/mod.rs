@@ -133,8 +133,8 @@ async fn run(args: &RestoreArgs, globals: &Globals) -> Outcome {
     summary.map_or(Ok(Exit::Done), |summary| summary.print(globals.output))
 }
 
-/// An old backup may be all that is left, so its age never stops a restore.
-fn announce_age(backup: &Backup) {
+/// An old backup may be all that is left, so its age never stops a restore or a recovery.
+pub(super) fn announce_age(backup: &Backup) {
     let age = backup.age();
     if !warn_if_stale(age) {
         output::remark(format!("The backup {}", describe_age(age)));
@@ -156,11 +156,8 @@ async fn update_standby(
     };
     let settings = Settings::parse(&configuration(template, backup, cut, RestoredKeys::All)?, template.origin())?;
     let summary = Destination::new(&settings, data, args.node)?.update_standby(backup).await?;
-    output::remark(format!(
-        "The standby in {} has all changes before {}",
-        data.display(),
-        moment(summary.cut.timestamp)
-    ));
+    let age = describe_age(backup.age());
+    output::remark(format!("The standby in {} has {}. The backup {age}", data.display(), args.cut.contents()));
     let exit = summary.print(globals.output)?;
     // The standby is updated even so, because after a disaster it needs all that the backup has.
     freshness?;

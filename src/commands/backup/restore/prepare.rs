@@ -23,7 +23,7 @@ use crate::local::{data, tls};
 pub(super) const CLOCK_TOLERANCE: Span = Span::from_millis(60_000);
 
 /// The current date, if the cut is in this machine's future. No change has a date beyond its timestamp.
-pub(super) fn date_if_ahead(cut: Timestamp) -> Option<Date> {
+fn date_if_ahead(cut: Timestamp) -> Option<Date> {
     let now = Date(date::now());
     (cut > Timestamp::from(now + CLOCK_TOLERANCE)).then_some(now)
 }
@@ -129,11 +129,11 @@ pub(super) async fn prepare(
     let file = file.display();
     written.map_err(|error| Failure::usage(format!("{file}: {error}")))?;
 
-    let end = if args.cut.is_given() { "the chosen cut".to_owned() } else { moment(cut) };
+    let contents = args.cut.contents();
     let url = &args.url;
     let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));
     output::remark(format!(
-        "Wrote {file}, for the changes before {end}. Make sure that the old cluster has stopped. Then build the new \
+        "Wrote {file}, for {contents}. Make sure that the old cluster has stopped. Then build the new \
          one's data, here or with --node on each machine:\n  drachma --config {file} backup restore {url}{key}"
     ));
     if data::inspect(&template, template.data_dir()).is_ok_and(|found| !found.non_empty.is_empty()) {

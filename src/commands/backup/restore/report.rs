@@ -20,7 +20,7 @@ use crate::cli::output::{self, Cell, Format};
 
 /// The contents of the whole cluster at the cut.
 pub(in crate::commands::backup) struct RestoreSummary {
-    pub(super) cut: ChangeCursor,
+    cut: ChangeCursor,
     transactions: u64,
     open_holds: u64,
     keys: u64,
