@@ -11,6 +11,7 @@ use drachma_protocol::message::client::{Call, CancelCall, Response};
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{RecordReply, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, sleep};
 
 use super::{Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt};
 use crate::backoff::{Backoff, random};
@@ -23,9 +24,6 @@ use crate::{Status, TransactionAnswer, single, transaction};
 const MAX_CONCURRENT_PAYMENTS: usize = 1024;
 /// How long a denied call waits for the user's rights, to explain the denial.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a payment without an answer waits after its deadline: once for its turn, and once for the record of its name.
-/// On a slower network the read fails, and the outcome stays unknown.
-const LAST_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
@@ -51,17 +49,18 @@ impl<'a> Driver<'a> {
             DriverRequest::Ledger(wanted) => DriverResponse::Ledger(self.books.resolve(&wanted, until).await?),
             DriverRequest::Transact(transaction) => {
                 let recording = client.record_start(Invocation::Transact(transaction), Level::Linearizable);
-                let done = transaction::transact(&client.inner, transaction, until.0).await;
+                let done = tokio::select! {
+                    biased;
+                    done = transaction::transact(&client.inner, transaction, until.0) => done,
+                    Some(record) = self.earlier_record(transaction) => {
+                        recording.end_transaction(&TransactionAnswer::without_outcome(Status::Unknown));
+                        return Ok(DriverResponse::Record(record));
+                    }
+                };
                 recording.end_transaction(&done);
                 let TransactionAnswer { status, replayed, decision, .. } = done;
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
-                }
-                if status == Status::Unknown
-                    && until.has_passed()
-                    && let Some(record) = Box::pin(self.earlier_record(transaction)).await
-                {
-                    return Ok(DriverResponse::Record(record));
                 }
                 DriverResponse::Transacted { status, replayed, decision }
             }
@@ -93,16 +92,23 @@ impl<'a> Driver<'a> {
         })
     }
 
-    /// The record of a transaction's name, if it has one. A full group keeps even a retry out of its log, but still
-    /// serves reads.
+    /// The record of a transaction's name, if it has one when half of the time is up. A full group keeps even a retry
+    /// out of its log, but still serves reads.
+    ///
+    /// The first refusal would be too early: an overloaded group refuses in the same way, and would get a read for each
+    /// payment that it sheds.
     async fn earlier_record(&mut self, transaction: &Transaction) -> Option<RecordReply> {
+        let name = transaction.name()?;
+        let until = self.until.0?;
+        sleep(until.saturating_duration_since(Instant::now()) / 2).await;
         // The payments of a batch all get here at once, and take turns.
         self.conflict_permit = None;
-        let permit = tokio::time::timeout(LAST_READ_TIMEOUT, self.books.conflicts.acquire()).await;
-        self.conflict_permit = Some(permit.ok()?.ok()?);
-        let txn = self.books.txn(transaction.name()?);
-        let mut replies = self.books.client.records(&[txn], Some(LAST_READ_TIMEOUT)).await.ok()?;
-        replies.pop().filter(|reply| matches!(reply, RecordReply::Found(..)))
+        let permit = Box::pin(self.books.conflicts.acquire()).await.ok()?;
+        let Ok(DriverResponse::Record(record @ RecordReply::Found(..))) = Box::pin(self.record(name)).await else {
+            return None;
+        };
+        self.conflict_permit = Some(permit);
+        Some(record)
     }
 
     async fn record(&self, name: &TxnName) -> Result<DriverResponse, Error> {

@@ -1,16 +1,20 @@
 //! Tests ids that belong to another transfer or transaction.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use drachma_client::books::{Books, Code};
+use drachma_client::books::{Books, Code, Leg, Payment};
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
-use drachma_protocol::message::client::{Call, OutcomeDone, RefusalReason, Response, TransactionDone, TransfersDone};
+use drachma_protocol::message::client::{
+    Call, OutcomeDone, QueryDone, RefusalReason, Response, TransactionDone, TransfersDone, VersionedReply,
+};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{WriteDone, WriteResult};
-use drachma_protocol::model::{TransferResult, TxnName};
+use drachma_protocol::model::{self, Decision, Record, RecordReply, TransferResult, TxnName};
+use drachma_protocol::wire::codec::Nothing;
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, item, refused, transfer};
 
@@ -176,4 +180,31 @@ async fn a_denial_waits_for_the_copy_that_another_node_got() {
             assert_eq!(fake.client().await.transact(&closing, None).await.status, expected, "{count} operations");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_that_a_full_group_refuses_gets_its_receipt_over_a_slow_network() {
+    let record = OnceLock::new();
+    let full_group = move |received: ReceivedRequest| {
+        let Call::Query(query) = &received.request.call else {
+            let decision = Decision::of(None, Default::default());
+            record.get_or_init(|| Record::of(&received.transactions()[0], decision).unwrap());
+            return refused(RefusalReason::Overloaded, None);
+        };
+        let answer = |reply| {
+            let found = Some(vec![VersionedReply { reply, version: Default::default() }]);
+            Response::Queried(QueryDone { slot: Default::default(), found })
+        };
+        if let [Operation::Record(_)] = query.operations[..] {
+            let found = RecordReply::Found(Box::new(record.get().unwrap().clone()), None);
+            Reply::Later(Duration::from_millis(300), answer(model::Reply::Record(found)))
+        } else {
+            Reply::Answer(answer(model::Reply::Done(Nothing {})))
+        }
+    };
+    let fake = FakeCluster::start(&[&[1]], &[], full_group).await;
+    let books = Books::new(fake.client().await);
+    let payment = Payment::of([Leg::parse("1", "1", "2", "5").unwrap()]);
+    let receipt = books.pay(&"order-1".parse().unwrap(), &payment, Some(Duration::from_secs(20))).await.unwrap();
+    assert!(receipt.replayed);
 }
