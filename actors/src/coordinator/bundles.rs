@@ -392,7 +392,7 @@ impl CoordinatorBundles {
 
     pub(super) fn summary(&self) -> String {
         let gathered: usize = self.gathered.values().map(|gathered| gathered.items.len()).sum();
-        format!("{} in progress, {gathered} transfers for the next ones", self.progress.len())
+        format!("{} in progress, {gathered} transfers queued", self.progress.len())
     }
 
     /// Asserts its invariants. Takes constant time.

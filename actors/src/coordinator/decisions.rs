@@ -83,7 +83,7 @@ impl Decisions {
         let line = |(txn, decision): (&TxnId, &OpenDecision)| {
             let waits_for: Vec<String> = decision.unacknowledged.iter().map(GroupId::to_string).collect();
             format!(
-                "{}: {:?}, not yet by {}",
+                "{}: {:?}, not acknowledged by {}",
                 label(*txn, decision.attempt),
                 decision.decided.verdict,
                 waits_for.join(", ")

@@ -645,7 +645,7 @@ impl ServingRole for ServingCoordinator {
         let undecided = summarise(self.txns.len(), self.txns.iter().map(|(id, txn)| undecided(id, txn)));
         vec![
             ("undecided", undecided),
-            ("to be acknowledged", self.decisions.summary()),
+            ("unacknowledged", self.decisions.summary()),
             ("bundles", self.bundles.summary()),
         ]
     }
@@ -659,7 +659,7 @@ impl ServingRole for ServingCoordinator {
 }
 
 fn undecided(txn: &TxnId, open: &Txn) -> String {
-    let Some(current) = &open.current else { return format!("{txn}: between two tries") };
+    let Some(current) = &open.current else { return format!("{txn}: waiting to retry") };
     let vote = |(group, vote): (_, &Option<_>)| match vote {
         Some(vote) => format!("{group} {vote:?}"),
         None => format!("{group} no vote yet"),

@@ -191,11 +191,11 @@ impl Leader {
         let common = &self.common;
         let leader = common
             .leader
-            .map_or_else(|| "none known".to_owned(), |KnownLeader { ballot, node }| format!("{node} ({ballot})"));
+            .map_or_else(|| "unknown".to_owned(), |KnownLeader { ballot, node }| format!("{node} ({ballot})"));
         summary.push(("leader", leader));
         summary.push(("highest ballot", common.ballots.highest.to_string()));
         if common.no_quorum {
-            summary.push(("quorum", "none was found".to_owned()));
+            summary.push(("quorum", "not found".to_owned()));
         }
         summary
     }
@@ -203,7 +203,7 @@ impl Leader {
     fn phase(&self) -> &'static str {
         match &self.state {
             LeaderState::Following { .. } => "follows",
-            LeaderState::PreVote(_) => "asks whether others have lost the leader",
+            LeaderState::PreVote(_) => "runs a pre-vote",
             LeaderState::Candidate(_) => "campaigns",
             LeaderState::Leading(leading) if leading.is_serving() => "leads and serves",
             LeaderState::Leading(_) => "leads, but does not serve yet",

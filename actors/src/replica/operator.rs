@@ -105,14 +105,14 @@ pub(super) fn summary(acceptor: &Acceptor, learner: &Learner, executor: &Executo
     let leader = common.leader.map(|leader| format!("{} ({})", leader.node, leader.ballot));
     let mut summary = vec![
         ("promised", acceptor.promise().to_string()),
-        ("log accepted under", acceptor.accepted().to_string()),
+        ("accepted ballot", acceptor.accepted().to_string()),
         ("log length", acceptor.log().length().to_string()),
-        ("of it on disk", acceptor.written().to_string()),
+        ("length on disk", acceptor.written().to_string()),
         ("chosen", acceptor.log().chosen().to_string()),
-        ("leader", leader.unwrap_or_else(|| "none heard".to_owned())),
+        ("leader", leader.unwrap_or_else(|| "unknown".to_owned())),
     ];
-    summary.extend(executor.serving().map(|ballot| ("serves under", ballot.to_string())));
-    summary.extend(learner.source().map(|source| ("catches up from", source.to_string())));
+    summary.extend(executor.serving().map(|ballot| ("serving ballot", ballot.to_string())));
+    summary.extend(learner.source().map(|source| ("catching up from", source.to_string())));
     summary.extend(abstention(acceptor, common).map(|why| ("not voting", why.to_owned())));
     summary.extend(executor.ledger().view().summary());
     summary
