@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use drachma_actors::role::{LocalMessage, Message};
 use drachma_ledger::output::TxnOutput;
-use drachma_protocol::ids::{Ballot, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{Ballot, BundleId, GroupId, Slot, TransferId, TxnId};
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{BundleEnd, ClientCommand, Command, CommandKind, Entry, EntryContent};
-use drachma_protocol::message::txn::BundleVote;
+use drachma_protocol::message::command::{
+    BundleEnd, ClientCommand, Command, CommandKind, Entry, EntryContent, Verdict,
+};
+use drachma_protocol::message::txn::{BundleVote, VoteKind};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
-use drachma_protocol::model::{Action, EncodedAction, Transaction, Transfer};
+use drachma_protocol::model::{Action, EncodedAction, Operation, Outcome, Transaction, Transfer, TransferResult};
 use drachma_protocol::wire::codec::from_slice;
 
 use crate::moves;
@@ -20,9 +22,20 @@ const PARTS_LIMIT: usize = 64;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Description {
     pub text: String,
+    /// A word or two for a label, such as `begin` or `yes`; `batch` if the parts differ.
+    pub gist: &'static str,
     /// The parts, one line each: the commands of an entry, the transfers of a batch.
     pub parts: Vec<String>,
     /// The transactions concerned, each once.
+    pub txns: Vec<TransferId>,
+    pub bundles: Vec<BundleMention>,
+}
+
+/// A bundle that a message concerns.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct BundleMention {
+    pub id: BundleId,
+    /// Its transfers, if the message contains them. Votes and ends only name the bundle.
     pub txns: Vec<TransferId>,
 }
 
@@ -51,31 +64,48 @@ impl Description {
                 .extend(query.operations.iter().take(PARTS_LIMIT).map(|operation| format!("{operation:?}"))),
             _ => {}
         }
-        description.titled(format!("for {}", request.group))
+        if request.group == GroupId::NONE {
+            description.titled(String::new())
+        } else {
+            description.titled(format!("to {}", request.group))
+        }
     }
 
     pub fn of_response(response: &Response) -> Description {
         match response {
             Response::Refused(refused) => Description::new(format!("{:?}", refused.why)),
-            Response::Transaction(done) => Description::new(format!("{:?}", done.result)),
-            Response::Transfers(done) if done.items.is_empty() => Description::new("all committed"),
-            Response::Transactions(done) if done.items.is_empty() => Description::new("all committed"),
+            Response::Transaction(done) => Description::of_results([(0, done.result)].into_iter()),
+            Response::Late(item) => Description::of_results([(item.index, item.done.result)].into_iter()),
             Response::Transactions(done) => {
-                let parts =
-                    done.items.iter().take(PARTS_LIMIT).map(|item| format!("{}: {:?}", item.index, item.done.result));
-                Description { parts: parts.collect(), ..Description::default() }.titled(String::new())
+                Description::of_results(done.items.iter().map(|item| (item.index, item.done.result)))
             }
             Response::Transfers(done) => {
-                let parts =
-                    done.items.iter().take(PARTS_LIMIT).map(|item| format!("{}: {:?}", item.index, item.result));
-                Description { parts: parts.collect(), ..Description::default() }.titled(String::new())
+                Description::of_results(done.items.iter().map(|item| (item.index, item.result)))
             }
-            Response::Outcome(done) => Description::new(format!("{:?}", done.outcome)),
+            Response::Outcome(done) => Description::new(done.outcome.map_or("not found".to_owned(), outcome)),
             Response::Read(done) => {
                 Description::new(done.account.map_or("no account".to_owned(), |account| account.balance().to_string()))
             }
             _ => Description::default(),
         }
+    }
+
+    /// Describes the results of a request, each with its index. A batch omits those that simply committed.
+    fn of_results(results: impl Iterator<Item = (u32, TransferResult)>) -> Description {
+        let mut description = Description::new("committed");
+        let mut has_only_commits = true;
+        for (index, result) in results {
+            has_only_commits &= result == TransferResult::Done(Outcome::Committed);
+            let text = match result {
+                TransferResult::Done(done) => outcome(done),
+                other => format!("{other:?}").to_lowercase(),
+            };
+            description.add_part(if index == 0 { text } else { format!("item {index}: {text}") });
+        }
+        if has_only_commits {
+            description.gist = "committed";
+        }
+        description.titled(String::new())
     }
 
     /// Describes the records that a replica writes to its log.
@@ -89,19 +119,19 @@ impl Description {
                     (format!("log of {} from slot {}", sync.ballot, sync.from), &sync.entries[..])
                 }
                 WalRecord::Learn(learn) => (format!("chosen from slot {}", learn.start), &learn.entries[..]),
-                WalRecord::Chosen(slot) => (format!("chosen to {slot}"), &[][..]),
-                WalRecord::Doubt(doubt) if doubt.lost_tail => ("the log has lost its end".to_owned(), &[][..]),
-                WalRecord::Doubt(_) => ("the log may be truncated".to_owned(), &[][..]),
+                WalRecord::Chosen(slot) => (format!("chosen up to {slot}"), &[][..]),
+                WalRecord::Doubt(doubt) if doubt.lost_tail => ("log tail lost".to_owned(), &[][..]),
+                WalRecord::Doubt(_) => ("log tail may be lost".to_owned(), &[][..]),
                 WalRecord::Base(base) => (format!("base at slot {}", base.start), &base.tail[..]),
                 WalRecord::Snapshot(slot) => (format!("snapshot at {slot}"), &[][..]),
                 WalRecord::Skip(other) => (format!("skip to {}", other.start), &[][..]),
                 WalRecord::Claims(claims) => (format!("{} claims", claims.all().len()), &[][..]),
                 WalRecord::Neighbours(_) => ("progress of other groups".to_owned(), &[][..]),
-                WalRecord::Remember(_) => ("progress of the others".to_owned(), &[][..]),
+                WalRecord::Remember(_) => ("progress of other replicas".to_owned(), &[][..]),
             };
             let about = Description::of_entries(entries);
             description.parts.push(about.summary_after(&text));
-            description.mention(about.txns);
+            description.include(&about);
         }
         description.titled(String::new())
     }
@@ -112,7 +142,7 @@ impl Description {
             match from_slice::<Entry>(entry) {
                 Ok(entry) => {
                     let about = Description::of_entry(&entry);
-                    description.mention(about.txns);
+                    description.include(&about);
                     if about.parts.is_empty() {
                         description.add_part(about.text);
                     } else {
@@ -121,46 +151,51 @@ impl Description {
                         }
                     }
                 }
-                Err(error) => description.add_part(format!("no entry: {error}")),
+                Err(error) => description.add_part(format!("invalid entry: {error}")),
             }
         }
         description.titled(String::new())
     }
 
     pub fn of_paxos(message: &PaxosMessage) -> Description {
-        let log =
-            |ballot: Ballot, length: Slot, chosen: Slot| format!("log of {ballot} with {length}, {chosen} chosen");
+        let log = |ballot: Ballot, length: Slot, chosen: Slot| {
+            format!("log of ballot {ballot}, {length} entries, {chosen} chosen")
+        };
         let text = match message {
-            PaxosMessage::PreVoteRequest(m) => format!("{} is lost", m.ballot),
+            PaxosMessage::PreVoteRequest(m) => format!("suspects the leader of ballot {}", m.ballot),
             PaxosMessage::PreVoteReply(m) => {
-                format!("{}, highest {}", if m.lost { "lost, too" } else { "not lost" }, m.ballot)
+                format!("{}, highest ballot {}", if m.lost { "agrees" } else { "disagrees" }, m.ballot)
             }
-            PaxosMessage::Prepare(m) => format!("{} ({})", m.ballot, log(m.accepted, m.length, m.chosen)),
+            PaxosMessage::Prepare(m) => {
+                // Two-phase commit has a message of the same name.
+                let text = format!("ballot {} ({})", m.ballot, log(m.accepted, m.length, m.chosen));
+                return Description { gist: "election", ..Description::new(text) };
+            }
             PaxosMessage::Promise(m) => {
                 let m = m.get();
                 let doubt = if m.maybe_truncated { ", may be truncated" } else { "" };
-                let text = format!("{} ({}{doubt})", m.ballot, log(m.accepted, m.length, m.chosen));
-                return Description::of_entries(&m.entries).titled(text);
+                let text = format!("ballot {} ({}{doubt})", m.ballot, log(m.accepted, m.length, m.chosen));
+                return Description { gist: "", ..Description::of_entries(&m.entries).titled(text) };
             }
             PaxosMessage::Synchronise(m) => {
                 return Description::of_entries(&m.entries)
-                    .titled(format!("{} from slot {}, {} chosen", m.ballot, m.from, m.chosen));
+                    .titled(format!("ballot {}, from slot {}, {} chosen", m.ballot, m.from, m.chosen));
             }
             PaxosMessage::Accept(m) => {
-                let text = format!("{} slot {}, {} chosen", m.ballot, m.slot, m.chosen);
+                let text = format!("ballot {}, slot {}, {} chosen", m.ballot, m.slot, m.chosen);
                 return Description::of_entries(std::slice::from_ref(&m.entry)).titled(text);
             }
             PaxosMessage::ChosenEntries(m) => {
                 return Description::of_entries(&m.entries)
                     .titled(format!("from slot {}, {} chosen", m.start, m.chosen));
             }
-            PaxosMessage::Accepted(m) => format!("{} to {}", m.get().ballot, m.get().length),
-            PaxosMessage::Commit(m) => format!("{} to {}", m.ballot, m.chosen),
-            PaxosMessage::Heartbeat(m) => format!("{} round {}, {} chosen", m.ballot, m.round, m.chosen),
-            PaxosMessage::HeartbeatAck(m) => format!("{} round {}", m.ballot, m.round),
-            PaxosMessage::Refused(m) => format!("{}: {} was promised", m.ballot, m.promised),
-            PaxosMessage::Missing(m) => format!("{} from slot {}", m.ballot, m.from),
-            PaxosMessage::StartElection(m) => format!("{}", m.ballot),
+            PaxosMessage::Accepted(m) => format!("ballot {}, log length {}", m.get().ballot, m.get().length),
+            PaxosMessage::Commit(m) => format!("ballot {}, {} chosen", m.ballot, m.chosen),
+            PaxosMessage::Heartbeat(m) => format!("ballot {}, round {}, {} chosen", m.ballot, m.round, m.chosen),
+            PaxosMessage::HeartbeatAck(m) => format!("ballot {}, round {}", m.ballot, m.round),
+            PaxosMessage::Refused(m) => format!("ballot {}: already promised {}", m.ballot, m.promised),
+            PaxosMessage::Missing(m) => format!("ballot {}, from slot {}", m.ballot, m.from),
+            PaxosMessage::StartElection(m) => format!("ballot {}", m.ballot),
             PaxosMessage::LogStart(m) => format!("the log begins at {}, {} applied", m.start, m.applied),
             PaxosMessage::ReadIndex(m) => format!("at {} us", m.sent_at.0),
             PaxosMessage::ReadIndexReply(m) => format!("at {} us, {} chosen", m.request.sent_at.0, m.chosen),
@@ -201,6 +236,7 @@ impl Description {
     }
 
     fn add_command(&mut self, command: &Command) {
+        self.add_gist(command_gist(command));
         match command {
             Command::Client(client) => self.add_client(&client.command),
             Command::Begin(begin) => self.add(begin.txn.id, format!("begin {}", action(&begin.action))),
@@ -222,13 +258,14 @@ impl Description {
                 for one in &transfers {
                     self.add(one.id, text(one));
                 }
+                self.bundles.push(BundleMention { id: bundle.id, txns: transfers.iter().map(|one| one.id).collect() });
             }
             Command::StepBatch(_) => {
                 for step in command.steps() {
                     self.add_command(&step);
                 }
             }
-            Command::BundleEnd(end) => self.add_part(bundle_end(end)),
+            Command::BundleEnd(end) => self.add_bundle(end.id, bundle_end(end)),
             Command::Move(command) => self.add_part(moves::command(command)),
             Command::Catalog(numbered) => self.add_part(format!("{:?}", numbered.1)),
         }
@@ -248,7 +285,7 @@ impl Description {
             CommandKind::Transaction | CommandKind::TransactionAcross => match from_slice::<Transaction>(&command.body)
             {
                 Ok(transaction) => self.add(transaction.id, self::transaction(&transaction)),
-                Err(error) => self.add_part(format!("no transaction: {error}")),
+                Err(error) => self.add_part(format!("invalid transaction: {error}")),
             },
             CommandKind::TransactionsAtOnce | CommandKind::TransactionsAcrossAtOnce => {
                 let transactions: Vec<Transaction> = from_slice(&command.body).unwrap_or_default();
@@ -263,6 +300,24 @@ impl Description {
     fn add(&mut self, txn: TransferId, text: String) {
         self.add_part(text);
         self.mention([txn]);
+    }
+
+    fn add_bundle(&mut self, id: BundleId, text: String) {
+        self.add_part(text);
+        self.bundles.push(BundleMention { id, txns: Vec::new() });
+    }
+
+    fn add_gist(&mut self, gist: &'static str) {
+        if !gist.is_empty() {
+            self.gist = if self.gist.is_empty() || self.gist == gist { gist } else { "batch" };
+        }
+    }
+
+    /// Adds everything that a part concerns, but not its text.
+    fn include(&mut self, part: &Description) {
+        self.add_gist(part.gist);
+        self.mention(part.txns.iter().copied());
+        self.bundles.extend_from_slice(&part.bundles);
     }
 
     fn add_part(&mut self, text: String) {
@@ -303,6 +358,35 @@ impl Description {
     }
 }
 
+fn outcome(outcome: Outcome) -> String {
+    match outcome {
+        Outcome::Committed => "committed".to_owned(),
+        Outcome::Rejected(reason) => format!("rejected: {reason}"),
+    }
+}
+
+fn command_gist(command: &Command) -> &'static str {
+    match command {
+        Command::Begin(_) => "begin",
+        Command::Prepare(_) => "prepare",
+        Command::Decide(_) => "decide",
+        Command::Resolve(_) => "resolve",
+        Command::Forget(_) => "forget",
+        Command::Cancel(_) => "cancel",
+        Command::Bundle(_) => "bundle",
+        Command::BundleEnd(_) => "bundle end",
+        _ => "",
+    }
+}
+
+fn verdict_gist(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Commit => "commit",
+        Verdict::Abort => "abort",
+        Verdict::Reject(_) => "reject",
+    }
+}
+
 /// `5 from 1001 to 3001 (ab)`.
 fn transfer(transfer: &Transfer) -> String {
     let Transfer { id: TransferId(id), debit, credit, amount, .. } = transfer;
@@ -311,8 +395,13 @@ fn transfer(transfer: &Transfer) -> String {
 
 fn transaction(transaction: &Transaction) -> String {
     let Transaction { id: TransferId(id), conditions, operations, .. } = transaction;
-    let kinds: Vec<&str> = operations.iter().map(|operation| operation.kind()).collect();
-    let conditions = if conditions.is_empty() { "" } else { " under conditions" };
+    let kinds: Vec<String> = match &operations[..] {
+        [Operation::Transfer(Transfer { debit, credit, amount, .. })] => {
+            vec![format!("{amount} from {debit} to {credit}")]
+        }
+        all => all.iter().map(|operation| operation.kind().to_owned()).collect(),
+    };
+    let conditions = if conditions.is_empty() { "" } else { " with conditions" };
     format!("{}{conditions} ({id:x})", kinds.join(", "))
 }
 
@@ -320,8 +409,8 @@ fn action(action: &EncodedAction) -> String {
     match action.decode() {
         Some(Action::Transfer(transfer)) => self::transfer(&transfer),
         Some(Action::Transaction(transaction)) => self::transaction(&transaction),
-        Some(Action::Expire(expire)) => format!("the end of a pending transfer ({:x})", expire.id.0),
-        None => "something malformed".to_owned(),
+        Some(Action::Expire(expire)) => format!("expiry of a hold ({:x})", expire.id.0),
+        None => "invalid action".to_owned(),
     }
 }
 
@@ -337,25 +426,34 @@ fn bundle_end(end: &BundleEnd) -> String {
 }
 
 fn of_txn(message: &TxnMessage) -> Description {
-    let about = |txn: &TxnId, text: String| Description { text, parts: Vec::new(), txns: vec![txn.id] };
+    let about = |txn: &TxnId, text: String| Description { txns: vec![txn.id], ..Description::new(text) };
+    let about_bundle = |id: BundleId, text: String| Description {
+        bundles: vec![BundleMention { id, txns: Vec::new() }],
+        ..Description::new(text)
+    };
     match message {
         TxnMessage::Prepare(m) => about(&m.txn, action(&m.action)),
-        TxnMessage::Vote(m) => about(&m.txn, format!("{} votes {:?} on {}", m.group, m.vote, m.txn)),
-        TxnMessage::Resolve(m) => about(&m.txn, format!("{}: {:?}", m.txn, m.verdict)),
+        TxnMessage::Vote(m) => Description {
+            gist: if matches!(m.vote, VoteKind::Yes | VoteKind::AlreadyCommitted) { "yes" } else { "no" },
+            ..about(&m.txn, format!("{} votes {:?} on {}", m.group, m.vote, m.txn))
+        },
+        TxnMessage::Resolve(m) => {
+            Description { gist: verdict_gist(m.verdict), ..about(&m.txn, format!("{}: {:?}", m.txn, m.verdict)) }
+        }
         TxnMessage::Resolved(m) => about(&m.txn, format!("{} has resolved {}", m.group, m.txn)),
         TxnMessage::Inquire(m) => about(&m.txn, format!("{} asks about {}", m.group, m.txn)),
         TxnMessage::Probe(m) => {
             let txns = m.undecided.iter().chain(&m.decided).map(|(txn, _)| txn.id).collect();
-            Description { text: format!("{} asks what is missing", m.group), parts: Vec::new(), txns }
+            Description { txns, ..Description::new(format!("{} asks for missing messages", m.group)) }
         }
         TxnMessage::ProbeReply(m) => {
             let text = format!("{} lacks {} messages", m.group, m.missing.len());
-            Description { text, parts: Vec::new(), txns: m.missing.iter().map(|(txn, _)| txn.id).collect() }
+            Description { txns: m.missing.iter().map(|(txn, _)| txn.id).collect(), ..Description::new(text) }
         }
-        TxnMessage::Bundle(m) => Description::of_command(&Command::Bundle(m.clone())),
-        TxnMessage::BundleVote(m) => Description::new(bundle_vote(m)),
-        TxnMessage::BundleEnd(m) => Description::new(bundle_end(m)),
-        TxnMessage::BundleEnded(m) => Description::new(format!("{} has ended bundle {}", m.id.target, m.id)),
+        TxnMessage::Bundle(m) => Description { gist: "", ..Description::of_command(&Command::Bundle(m.clone())) },
+        TxnMessage::BundleVote(m) => about_bundle(m.id, bundle_vote(m)),
+        TxnMessage::BundleEnd(m) => about_bundle(m.id, bundle_end(m)),
+        TxnMessage::BundleEnded(m) => about_bundle(m.id, format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::StepBatch(m) => Description::of_command(&Command::StepBatch(m.clone())),
         TxnMessage::StepBatchReply(m) => {
             let mut description = Description::default();
@@ -369,15 +467,15 @@ fn of_txn(message: &TxnMessage) -> Description {
             description.titled(String::new())
         }
         TxnMessage::Move(m) => Description::new(moves::message(m)),
-        TxnMessage::Reminder(m) => Description::new(format!("of {} entries", m.mark.unwrap_or_default().length)),
+        TxnMessage::Reminder(m) => Description::new(format!("expects {} entries", m.mark.unwrap_or_default().length)),
         TxnMessage::LogPosition(m) => Description::new(format!("{} entries applied", m.applied)),
         TxnMessage::Call(m) => Description::new(format!("{:?}", m.call)),
         TxnMessage::Answer(m) => Description::new(format!("{:?}", m.response)),
         TxnMessage::AskMovedAccounts(m) => {
-            Description::new(format!("which accounts have moved into {} shards?", m.shards.len()))
+            Description::new(format!("asks for the moved accounts of {} shards", m.shards.len()))
         }
         TxnMessage::MovedAccounts(list) => Description::new(moves::moved_accounts(std::slice::from_ref(list))),
-        TxnMessage::Ping(m) => Description::new(if m.is_response { "the path works" } else { "does the path work?" }),
+        TxnMessage::Ping(m) => Description::new(if m.is_response { "response" } else { "request" }),
         TxnMessage::Relay(m) => {
             let (kind, description) =
                 m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));
@@ -387,8 +485,8 @@ fn of_txn(message: &TxnMessage) -> Description {
             }
         }
         TxnMessage::Redirect(m) => {
-            let leader = m.leader.map_or("none known".to_owned(), |leader| leader.to_string());
-            Description::new(format!("{} is led by {leader}", m.group))
+            let leader = m.leader.map_or("unknown".to_owned(), |leader| leader.to_string());
+            Description::new(format!("the leader of {} is {leader}", m.group))
         }
     }
 }
@@ -409,10 +507,10 @@ fn of_local(message: &LocalMessage) -> Description {
         LocalMessage::HeartbeatSeen(heard) => {
             return Description::new(format!("{} leads with {}", heard.node, heard.ballot));
         }
-        LocalMessage::Serve(serve) => return Description::new(format!("under {}", serve.ballot)),
+        LocalMessage::Serve(serve) => return Description::new(format!("with ballot {}", serve.ballot)),
         LocalMessage::Promised(ballot) => return Description::new(ballot),
         LocalMessage::Follow(follow) => {
-            return Description::new(follow.leader.map_or("none known".to_owned(), |leader| leader.to_string()));
+            return Description::new(follow.leader.map_or("leader unknown".to_owned(), |leader| leader.to_string()));
         }
         LocalMessage::Applied(to) => return Description::new(format!("{} of {} chosen", to.applied, to.chosen)),
         LocalMessage::Answers(answers) => {
@@ -452,8 +550,8 @@ impl Description {
             TxnOutput::Decided { txn, verdict, .. } => self.add(txn.id, format!("decided {txn}: {verdict:?}")),
             TxnOutput::Due(expire) => self.add(expire.id, format!("due {:x}", expire.id.0)),
             TxnOutput::Resolved { txn, .. } => self.add(txn.id, format!("resolved {txn}")),
-            TxnOutput::BundleVoted(vote) => self.add_part(bundle_vote(vote)),
-            TxnOutput::BundleEnded(end) => self.add_part(bundle_end(end)),
+            TxnOutput::BundleVoted(vote) => self.add_bundle(vote.id, bundle_vote(vote)),
+            TxnOutput::BundleEnded(end) => self.add_bundle(end.id, bundle_end(end)),
             TxnOutput::Move(output) => self.add_part(moves::output(output)),
         }
     }

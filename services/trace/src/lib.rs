@@ -1,13 +1,16 @@
 //! The trace viewer: cluster events as readable rows, and a web page that shows them.
 //!
-//! The simulator converts its runs to [`Row`]s, and [`Page`] writes them to a self-contained file for a browser.
+//! The simulator adds the events of a run to a [`Recording`] as [`Row`]s, and [`Page`] renders them as one HTML file.
 //! [`description`] describes messages, records and commands.
 
+mod category;
 pub mod description;
 mod moves;
 mod page;
+mod recording;
 mod row;
 
 pub use description::Description;
-pub use page::{Page, PageVerdict, escaped};
-pub use row::{Row, RowKind};
+pub use page::{Page, PageVerdict, Tone};
+pub use recording::Recording;
+pub use row::{Category, Link, Row, RowKind};

@@ -23,8 +23,8 @@ pub(crate) fn command(command: &MoveCommand) -> String {
         }
         MoveCommand::Drain(handover) => format!("drain {}, attempt {}", handover.id, handover.number),
         MoveCommand::Reopen(handover) => format!("reopen {}, attempt {}", handover.id, handover.number),
-        MoveCommand::Commit((handover, _)) => format!("give away {}, attempt {}", handover.id, handover.number),
-        MoveCommand::GiveUp((id, reason)) => format!("give up {id}: {reason:?}"),
+        MoveCommand::Commit((handover, _)) => format!("hand over {}, attempt {}", handover.id, handover.number),
+        MoveCommand::GiveUp((id, reason)) => format!("abandon {id}: {reason:?}"),
         MoveCommand::Forget(id) => format!("forget {id}"),
         MoveCommand::Expect(offer) => format!("expect {}", offer.stream.id),
         MoveCommand::Import(imported) => format!("import {}", piece(imported)),

@@ -1,115 +1,72 @@
-//! Builds a self-contained web page from a trace's rows.
+//! Builds the viewer's web page from a trace's rows.
 
-use std::io::{self, Write};
-
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use drachma_report::{Document, Module};
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use serde_json::json;
 
-const PAGE: &str = include_str!("page/page.html");
-const STYLE: &str = include_str!("page/page.css");
-/// In the order of their dependencies.
-const SCRIPTS: [&str; 5] = [
-    include_str!("page/data.js"),
-    include_str!("page/lanes.js"),
-    include_str!("page/diagram.js"),
-    include_str!("page/panel.js"),
-    include_str!("page/main.js"),
+const MODULES: [Module; 9] = [
+    Module { name: "main.js", source: include_str!("page/main.js") },
+    Module { name: "diagram.js", source: include_str!("page/diagram.js") },
+    Module { name: "gestures.js", source: include_str!("page/gestures.js") },
+    Module { name: "layout.js", source: include_str!("page/layout.js") },
+    Module { name: "panel.js", source: include_str!("page/panel.js") },
+    Module { name: "text.js", source: include_str!("page/text.js") },
+    Module { name: "toolbar.js", source: include_str!("page/toolbar.js") },
+    Module { name: "trace.js", source: include_str!("page/trace.js") },
+    Module { name: "viewer.js", source: include_str!("page/viewer.js") },
 ];
 /// Compression level of the rows: higher levels take much longer and save little.
-const COMPRESSION_LEVEL: u8 = 6;
+const COMPRESSION_LEVEL: u8 = 4;
 
 /// The result of the run that a page shows.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct PageVerdict {
-    /// The result in a word or two.
-    pub name: String,
-    pub text: String,
-    pub is_bad: bool,
+    pub tone: Tone,
+    pub headline: String,
+    pub detail: String,
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Tone {
+    Passed,
+    Undecided,
+    Failed,
+}
+
+#[derive(Clone, Debug)]
 pub struct Page {
-    pub title: String,
-    /// Further information: names and values.
-    pub facts: Vec<(&'static str, String)>,
+    /// What ran, such as `seed 7`.
+    pub subject: String,
+    /// The command that repeats the run.
+    pub command: String,
+    /// The simulated time in microseconds.
+    pub length: u64,
     pub verdict: PageVerdict,
-    /// A remark on missing data, if any.
-    pub note: Option<String>,
-    /// The rows, converted by [`Row::to_line`](crate::Row::to_line).
+    /// The lines of a [`Recording`](crate::Recording).
     pub rows: Vec<String>,
 }
 
 impl Page {
-    /// Writes the file.
-    ///
-    /// # Errors
-    /// If it cannot be written.
-    pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        let Page { title, facts, verdict, note, rows } = self;
-        let verdict = (&verdict.name, &verdict.text, verdict.is_bad);
-        let head = json!({ "title": title, "facts": facts, "verdict": verdict, "note": note });
-        // In a script, `</script>` ends it, and `<!--<script>` hides its end. Without `<` neither can occur.
-        let head = head.to_string().replace('<', "\\u003c");
-        let rows = base64(&compress_to_vec_zlib(rows.join("\n").as_bytes(), COMPRESSION_LEVEL));
-        let mut rest = PAGE;
-        while let Some((before, (name, after))) =
-            rest.split_once("{{").and_then(|(before, rest)| Some((before, rest.split_once("}}")?)))
-        {
-            out.write_all(before.as_bytes())?;
-            match name {
-                "title" => out.write_all(escaped(title).as_bytes())?,
-                "style" => out.write_all(STYLE.as_bytes())?,
-                "head" => out.write_all(head.as_bytes())?,
-                "rows" => out.write_all(&rows)?,
-                "script" => SCRIPTS.iter().try_for_each(|script| out.write_all(script.as_bytes()))?,
-                name => unreachable!("the page has no place `{name}`"),
-            }
-            rest = after;
-        }
-        out.write_all(rest.as_bytes())
-    }
-}
-
-/// A text escaped for HTML, also within quotes.
-pub fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
-}
-
-/// Base64 with padding.
-fn base64(bytes: &[u8]) -> Vec<u8> {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = Vec::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let three = [chunk[0], chunk.get(1).copied().unwrap_or(0), chunk.get(2).copied().unwrap_or(0)];
-        let bits = u32::from_be_bytes([0, three[0], three[1], three[2]]);
-        let digit = |place: usize| DIGITS[(bits >> (18 - 6 * place)) as usize & 63];
-        text.extend((0..4).map(|place| if place <= chunk.len() { digit(place) } else { b'=' }));
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_are_written_as_base64() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")] {
-            assert_eq!(base64(bytes.as_bytes()), text.as_bytes());
-        }
-    }
-
-    #[test]
-    fn a_page_has_everything_and_needs_nothing_else() {
-        let text = "</script> is no end, <!--<script> no beginning".to_owned();
-        let verdict = PageVerdict { name: "limits".to_owned(), text, is_bad: true };
-        let page = Page { title: "a < b".to_owned(), verdict, rows: vec!["[1]".to_owned()], ..Page::default() };
-        let mut text = Vec::new();
-        page.write(&mut text).expect("memory can be written");
-        let text = String::from_utf8(text).expect("a text");
-        assert!(text.contains("<title>a &lt; b</title>") && text.contains("\\u003c/script> is no end"));
-        assert!(text.contains("\\u003c!--\\u003cscript> no beginning") && !text.contains("<!--<script>"));
-        assert!(!text.contains("{{") && !text.contains("http"), "no place is left open, and nothing is fetched");
-        assert_eq!(text.matches("</script>").count(), 3);
+    /// The HTML, which works offline.
+    pub fn render(&self) -> String {
+        let Page { subject, command, length, verdict, rows } = self;
+        let tone = match verdict.tone {
+            Tone::Passed => "good",
+            Tone::Undecided => "warn",
+            Tone::Failed => "bad",
+        };
+        let rows = compress_to_vec_zlib(rows.join("\n").as_bytes(), COMPRESSION_LEVEL);
+        let title = format!("Trace of {subject}");
+        let data = json!({
+            "title": title,
+            "command": command,
+            "length": length,
+            "version": env!("CARGO_PKG_VERSION"),
+            "verdict": { "tone": tone, "headline": verdict.headline, "detail": verdict.detail },
+            "rows": STANDARD.encode(rows),
+        });
+        Document { title: &title, style: include_str!("page/page.css"), modules: &MODULES, data: &data }.render()
     }
 }

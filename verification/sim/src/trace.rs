@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_actors::role::RoleSummary;
+use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::Address;
-
+use drachma_trace::Recording;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::checkers::Violation;
 use crate::trace_event::TraceEvent;
 use crate::trace_rows;
 
-/// How much of the end of a trace is kept.
+/// How much of a trace is kept.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct TraceRetention {
     /// Maximum number of lines; with zero no line is formatted.
@@ -45,7 +46,7 @@ impl TraceRetention {
         TraceRetention { lines: usize::MAX, bytes, form: TraceFormat::Text }
     }
 
-    /// The last viewer rows that fit in this many bytes.
+    /// The viewer rows that fit in this many bytes: the last ones, and those around faults.
     pub const fn rows(bytes: usize) -> TraceRetention {
         TraceRetention { lines: usize::MAX, bytes, form: TraceFormat::Rows }
     }
@@ -56,28 +57,21 @@ pub struct Trace {
     hash: u64,
     events: u64,
     retention: TraceRetention,
-    lines: VecDeque<Line>,
+    lines: VecDeque<String>,
     bytes: usize,
     left_out: u64,
     // Format `Rows`: the latest state of each role.
     states: BTreeMap<Address, RoleSummary>,
-    // Format `Rows`: the state of each role before the first line kept.
-    before: BTreeMap<Address, String>,
-}
-
-#[derive(Debug)]
-struct Line {
-    text: String,
-    /// The line is the state of this role.
-    state_of: Option<Address>,
+    // Format `Rows`: replaces `lines`.
+    rows: Recording,
 }
 
 impl Trace {
-    /// A trace that keeps this part of its end.
+    /// A trace that keeps this part of its events.
     pub fn new(retention: TraceRetention) -> Trace {
         let states = BTreeMap::new();
-        let before = BTreeMap::new();
-        Trace { hash: 0, events: 0, retention, lines: VecDeque::new(), bytes: 0, left_out: 0, states, before }
+        let rows = Recording::new(retention.bytes);
+        Trace { hash: 0, events: 0, retention, lines: VecDeque::new(), bytes: 0, left_out: 0, states, rows }
     }
 
     /// Records an event at `now` microseconds. `hashed` contains everything that must be equal in two runs of a seed.
@@ -92,11 +86,10 @@ impl Trace {
         if self.retention.lines == 0 {
             return;
         }
-        let text = match self.retention.form {
-            TraceFormat::Text => format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe()),
-            TraceFormat::Rows => describe().row(now).to_line(),
-        };
-        self.push(Line { text, state_of: None });
+        match self.retention.form {
+            TraceFormat::Text => self.push(format!("{:>4}.{:06} {}", now / 1_000_000, now % 1_000_000, describe())),
+            TraceFormat::Rows => self.rows.push(&describe().row(now)),
+        }
     }
 
     /// Whether it records the states of roles; computing one costs as much as a step.
@@ -106,30 +99,27 @@ impl Trace {
 
     /// Records the state of a role after a step.
     pub fn state(&mut self, now: u64, role: Address, summary: RoleSummary) {
-        if self.states.get(&role) != Some(&summary) {
-            let text = trace_rows::state(now, role.into(), &summary).to_line();
+        // The roles of a deleted replica belong to no group.
+        if role.group != GroupId::NONE && self.states.get(&role) != Some(&summary) {
+            self.rows.push(&trace_rows::state(now, role.into(), &summary));
             self.states.insert(role, summary);
-            self.push(Line { text, state_of: Some(role) });
         }
     }
 
     /// Records a failed check. Plain text omits it, since the report has it.
     pub fn violation(&mut self, now: u64, violation: &Violation) {
         if self.retention.form == TraceFormat::Rows {
-            self.push(Line { text: trace_rows::violation(now, violation).to_line(), state_of: None });
+            self.rows.push(&trace_rows::violation(now, violation));
         }
     }
 
-    fn push(&mut self, line: Line) {
-        self.bytes += line.text.len() + 1;
+    fn push(&mut self, line: String) {
+        self.bytes += line.len() + 1;
         self.lines.push_back(line);
         while self.lines.len() > self.retention.lines || self.bytes > self.retention.bytes {
-            let Some(Line { text, state_of }) = self.lines.pop_front() else { break };
+            let Some(text) = self.lines.pop_front() else { break };
             self.bytes -= text.len() + 1;
             self.left_out += 1;
-            if let Some(who) = state_of {
-                self.before.insert(who, text);
-            }
         }
     }
 
@@ -144,12 +134,15 @@ impl Trace {
 
     /// The number of lines that were dropped.
     pub fn left_out(&self) -> u64 {
-        self.left_out
+        self.left_out + self.rows.omitted()
     }
 
-    /// The last lines. Rows are preceded by the states of the roles at that point.
+    /// The lines or rows that were kept.
     pub fn into_lines(self) -> Vec<String> {
-        self.before.into_values().chain(self.lines.into_iter().map(|line| line.text)).collect()
+        match self.retention.form {
+            TraceFormat::Text => self.lines.into(),
+            TraceFormat::Rows => self.rows.into_lines(),
+        }
     }
 }
 

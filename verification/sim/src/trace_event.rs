@@ -4,11 +4,12 @@ use std::fmt;
 
 use drachma_actors::role::{Message, Trace};
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 
+use crate::faults::FaultAction;
 use crate::network::Endpoint;
 
 /// The sender or receiver of a message.
@@ -36,6 +37,8 @@ impl From<Endpoint> for Party {
 impl fmt::Display for Party {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // The address of a request to the node itself.
+            Party::Role(Address { node, group: GroupId::NONE, .. }) => write!(f, "{node}"),
             Party::Role(Address { node, group, role }) => write!(f, "{group}/{node}/{role:?}"),
             Party::End(Endpoint::Node(node)) => write!(f, "{node}"),
             Party::End(Endpoint::Client(client)) => write!(f, "client {client}"),
@@ -85,6 +88,23 @@ pub struct TracedMessage<'a> {
     pub content: TracedContent<'a>,
 }
 
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum FaultStage {
+    Injected,
+    /// It waits for a node to reach some point of its work.
+    Armed,
+    /// A node has reached that point.
+    Triggered,
+    Ended,
+}
+
+impl FaultStage {
+    /// The stage in which a fault with these actions begins.
+    pub(crate) fn of(actions: &[FaultAction]) -> FaultStage {
+        if actions.iter().any(FaultAction::sets_trap) { FaultStage::Armed } else { FaultStage::Injected }
+    }
+}
+
 /// One event. It borrows its data: most runs keep no trace, and those that do convert it to their own format.
 #[derive(Debug)]
 pub enum TraceEvent<'a> {
@@ -104,7 +124,8 @@ pub enum TraceEvent<'a> {
     Broken(u32, Endpoint, Endpoint, String),
     /// Something happens to a node as a whole, such as `starts`, with details.
     Node(NodeId, &'static str, String),
-    /// An action of the world, such as `FAULT`.
+    Fault(FaultStage, String),
+    /// Any other action of the world, such as an operator's order.
     World(&'static str, String),
 }
 
@@ -125,6 +146,9 @@ impl fmt::Display for TraceEvent<'_> {
             TraceEvent::Broken(_, from, to, what) => write!(f, "{} -> {} {what}", Party::from(*from), Party::from(*to)),
             TraceEvent::Node(node, what, detail) if detail.is_empty() => write!(f, "{node} {what}"),
             TraceEvent::Node(node, what, detail) => write!(f, "{node} {what}: {detail}"),
+            TraceEvent::Fault(FaultStage::Injected | FaultStage::Triggered, text) => write!(f, "FAULT {text}"),
+            TraceEvent::Fault(FaultStage::Armed, text) => write!(f, "ARMED {text}"),
+            TraceEvent::Fault(FaultStage::Ended, text) => write!(f, "HEALED {text}"),
             TraceEvent::World(what, detail) => write!(f, "{what} {detail}"),
         }
     }

@@ -1,55 +1,113 @@
 //! Events as rows of the trace viewer.
 
-use drachma_actors::role::{Message, RoleSummary};
-use drachma_trace::{Description, Page, PageVerdict, Row, RowKind};
+use drachma_actors::role::{Event, Message, RoleSummary, Trace};
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_trace::{Category, Description, Link, Page, PageVerdict, Row, RowKind, Tone};
 
 use crate::checkers::Violation;
+use crate::ending::RunVerdict;
 use crate::plan::Plan;
-use crate::trace_event::{Party, TraceEvent, TracedContent, TracedMessage};
+use crate::trace_event::{FaultStage, Party, TraceEvent, TracedContent, TracedMessage};
 use crate::world::RunOutcome;
 
-/// The viewer's column for actions of the world.
-const WORLD: &str = "faults";
-
 impl TraceEvent<'_> {
-    /// Its row. Arrivals are shown with the row of their sending.
+    /// Its row. An arrival only refers to the row of its sending.
     pub fn row(&self, at: u64) -> Row {
-        let row = |kind, column: &dyn ToString, name: &str| Row::new(at, kind, column.to_string(), name);
+        let described = |text: &str, row: Row| Row { description: Description::new(text), ..row };
         match self {
-            TraceEvent::Sent(passing, _) => passing.row(at, RowKind::Sent),
-            TraceEvent::Lost(passing) => passing.row(at, RowKind::Lost),
-            TraceEvent::Local(passing) => passing.row(at, RowKind::LocalMessage),
-            TraceEvent::Arrived(TracedMessage { to, number, content, .. }) => {
-                Row { number: (*number).into(), ..row(RowKind::Arrived, to, content.kind()) }
+            TraceEvent::Sent(message, _) => message.row(at, RowKind::Sent),
+            TraceEvent::Lost(message) => message.row(at, RowKind::Lost),
+            TraceEvent::Local(message) => message.row(at, RowKind::Local),
+            TraceEvent::Arrived(TracedMessage { to, number, content, .. }) => Row {
+                number: (*number).into(),
+                ..Row::new(at, RowKind::Arrived, content.category(), to, content.kind())
+            },
+            TraceEvent::Persists(role, _, records) => Row {
+                description: Description::of_records(records),
+                detail: format!("{records:?}"),
+                ..Row::new(at, RowKind::Event, Category::Internal, Party::from(*role), "writes to its log")
+            },
+            TraceEvent::Role(role, report) => {
+                let category = Category::of_report(report);
+                described(
+                    &explanation(report),
+                    Row::new(at, RowKind::Event, category, Party::from(*role), title(report)),
+                )
             }
-            TraceEvent::Persists(who, _, records) => {
-                let detail = format!("{records:?}");
-                Row {
-                    words: Description::of_records(records),
-                    detail,
-                    ..row(RowKind::Event, &Party::from(*who), "persists")
-                }
-            }
-            TraceEvent::Role(who, event) => {
-                Row { words: Description::new(event.detail()), ..row(RowKind::Event, &Party::from(*who), event.name()) }
-            }
-            TraceEvent::Timer(who) => row(RowKind::Event, &Party::from(*who), "timer"),
-            TraceEvent::Broken(number, _, to, label) => {
-                let row = row(RowKind::Lost, &Party::from(*to), "lost");
-                Row { number: (*number).into(), words: Description::new(label), ..row }
+            TraceEvent::Timer(role) => Row::new(at, RowKind::Event, Category::Idle, Party::from(*role), "timer"),
+            TraceEvent::Broken(number, _, to, why) => {
+                let row = Row::new(at, RowKind::Lost, Category::Internal, Party::from(*to), "connection");
+                described(why, Row { number: (*number).into(), ..row })
             }
             TraceEvent::Node(node, label, detail) => {
-                let kind = match *label {
-                    "is down" => RowKind::Down,
-                    "starts" => RowKind::Up,
-                    "synced" | "writes a snapshot" | "reaches" | "has lost" | "stalls" => RowKind::Event,
-                    _ => RowKind::Fault,
+                let (kind, category) = match *label {
+                    "is down" => (RowKind::Down, Category::Fault),
+                    "starts" => (RowKind::Up, Category::Fault),
+                    "gets a disk fault"
+                    | "has its state corrupted"
+                    | "has its disk damaged"
+                    | "stops"
+                    | "does not start" => (RowKind::Event, Category::Fault),
+                    "synced" | "scrubs" => (RowKind::Event, Category::Idle),
+                    _ => (RowKind::Event, Category::Internal),
                 };
-                Row { words: Description::new(detail), ..row(kind, node, label) }
+                described(detail, Row::new(at, kind, category, node, label))
+            }
+            TraceEvent::Fault(stage, text) => {
+                let (kind, name) = match stage {
+                    FaultStage::Injected => (RowKind::Fault, "Fault"),
+                    FaultStage::Armed => (RowKind::Armed, "Fault armed"),
+                    FaultStage::Triggered => (RowKind::Triggered, "Fault"),
+                    FaultStage::Ended => (RowKind::Event, "Fault ended"),
+                };
+                described(text, Row::new(at, kind, Category::Fault, "", name))
             }
             TraceEvent::World(label, detail) => {
-                Row { words: Description::new(detail), ..row(RowKind::Fault, &WORLD, label) }
+                described(detail, Row::new(at, RowKind::Event, Category::Fault, "", label))
             }
+        }
+    }
+}
+
+/// The label of a role's report in the diagram.
+fn title(report: &Trace) -> String {
+    match report {
+        Trace::Event { event: Event::Campaign, .. } => "campaigns".to_owned(),
+        Trace::Event { event: Event::Lead, .. } => "elected".to_owned(),
+        Trace::Event { event: Event::Recovery, .. } => "takes over".to_owned(),
+        Trace::Event { event: Event::Inquiry, .. } => "handles an inquiry".to_owned(),
+        Trace::Event { event: Event::SentAgain, .. } => "resends".to_owned(),
+        other => other.name().replace('_', " "),
+    }
+}
+
+/// Replaces the row of the coordinator's takeover table by its meaning.
+fn explanation(report: &Trace) -> String {
+    let Trace::Event { event: Event::Recovery, detail, .. } = report else { return report.detail().to_owned() };
+    match detail.split_once(' ') {
+        Some(("T2", attempt)) => format!("{attempt} is undecided: collects the votes again"),
+        Some(("T3", attempt)) => format!("{attempt} is past its deadline: aborts it"),
+        Some(("T4", attempt)) => format!("{attempt} is decided: sends the decision again"),
+        Some(("T5", attempt)) => format!("{attempt} is finished: forgets it"),
+        _ => detail.clone(),
+    }
+}
+
+impl TracedContent<'_> {
+    /// Its label in the diagram.
+    fn title(&self) -> &'static str {
+        match self {
+            TracedContent::Request(_, Request { call: Call::Command(_) | Call::Write(_), .. }) => "Request",
+            TracedContent::Response(_, response) if !matches!(response, Response::Refused(_)) => "Response",
+            other => other.kind(),
+        }
+    }
+
+    fn category(&self) -> Category {
+        match self {
+            TracedContent::Message(message) => Category::of_message(message),
+            TracedContent::Request(_, request) => Category::of_request(request),
+            TracedContent::Response(..) => Category::Client,
         }
     }
 }
@@ -57,18 +115,29 @@ impl TraceEvent<'_> {
 impl TracedMessage<'_> {
     fn row(&self, at: u64, kind: RowKind) -> Row {
         let TracedMessage { from, to, number, content } = self;
-        let (description, detail) = match content {
-            TracedContent::Message(message) => (Description::of_message(message), inner(message)),
-            TracedContent::Request(_, request) => (Description::of_request(request), format!("{:?}", request.call)),
-            TracedContent::Response(_, response) => (Description::of_response(response), format!("{response:?}")),
-        };
-        let request = match content {
-            TracedContent::Message(_) => String::new(),
-            TracedContent::Request(correlation, _) => format!("{from} {correlation:x}"),
-            TracedContent::Response(correlation, _) => format!("{to} {correlation:x}"),
-        };
-        let row = Row::new(at, kind, from, content.kind());
-        Row { to: to.to_string(), number: (*number).into(), words: description, detail, request, ..row }
+        let row = Row::new(at, kind, content.category(), from, content.title());
+        let row = Row { to: to.to_string(), number: (*number).into(), ..row };
+        match content {
+            TracedContent::Message(message) => Row {
+                category: if kind == RowKind::Local { Category::of_local_message(message) } else { row.category },
+                description: Description::of_message(message),
+                detail: inner(message),
+                link: Link::of_message(message),
+                ..row
+            },
+            TracedContent::Request(correlation, request) => Row {
+                description: Description::of_request(request),
+                detail: format!("{:?}", request.call),
+                link: Some(Link::Request(correlation.to_string())),
+                ..row
+            },
+            TracedContent::Response(correlation, response) => Row {
+                description: Description::of_response(response),
+                detail: format!("{response:?}"),
+                link: Some(Link::Response(correlation.to_string())),
+                ..row
+            },
+        }
     }
 }
 
@@ -81,39 +150,42 @@ fn inner(message: &Message) -> String {
     }
 }
 
-pub(crate) fn state(at: u64, who: Party, shown: &RoleSummary) -> Row {
-    let fields: Vec<String> = shown.iter().map(|(name, value)| format!("{name}\t{value}")).collect();
-    Row { detail: fields.join("\n\n"), ..Row::new(at, RowKind::State, who, "") }
+pub(crate) fn state(at: u64, role: Party, summary: &RoleSummary) -> Row {
+    let fields: Vec<String> = summary.iter().map(|(name, value)| format!("{name}\t{value}")).collect();
+    Row { detail: fields.join("\n\n"), ..Row::new(at, RowKind::State, Category::Internal, role, "") }
 }
 
-pub(crate) fn violation(at: u64, Violation { checker, class, text }: &Violation) -> Row {
-    Row { words: Description::new(text), ..Row::new(at, RowKind::Violated, "", format!("{checker} ({class})")) }
+pub(crate) fn violation(at: u64, Violation { checker, text, .. }: &Violation) -> Row {
+    let row = Row::new(at, RowKind::Violated, Category::Fault, "", format!("Check failed: {checker}"));
+    Row { description: Description::new(text), ..row }
 }
 
 impl RunOutcome {
-    /// The viewer page of a run that has kept its rows ([`Keep::rows`](crate::trace::TraceRetention::rows)). The rows
-    /// move into the page.
+    /// The viewer page of a run that has kept its [rows](crate::trace::TraceRetention::rows). The rows move into the
+    /// page.
     pub fn page(&mut self, plan: &Plan) -> Page {
-        let verdict = match self.verdict.violation() {
-            Some(Violation { checker, class, text }) => {
-                PageVerdict { name: format!("{checker} ({class})"), text: text.clone(), is_bad: true }
-            }
-            None => PageVerdict { name: self.verdict.to_string(), text: String::new(), is_bad: false },
+        let verdict = match &self.verdict {
+            RunVerdict::Passed(_) => PageVerdict {
+                tone: Tone::Passed,
+                headline: "Passed".to_owned(),
+                detail: "The cluster recovered from all faults, and every check passed.".to_owned(),
+            },
+            RunVerdict::NotJudged(reason) => PageVerdict {
+                tone: Tone::Undecided,
+                headline: "Undecided".to_owned(),
+                detail: format!("The final checks could not run, because {reason}."),
+            },
+            RunVerdict::Failed(Violation { checker, class, text }) => PageVerdict {
+                tone: Tone::Failed,
+                headline: format!("Failed: {checker} ({class})"),
+                detail: text.clone(),
+            },
         };
-        let note = format!(
-            "The trace is larger than --trace-limit allows: the first {} rows are left out, the last {} are here.",
-            self.dropped_lines,
-            self.lines.len()
-        );
         Page {
-            title: format!("seed {}", plan.seed),
-            facts: vec![
-                ("again", plan.to_string()),
-                ("events", self.events.to_string()),
-                ("simulated", format!("{:.3} s", self.length as f64 / 1e6)),
-            ],
+            subject: format!("seed {}", plan.seed),
+            command: plan.to_string(),
+            length: self.length,
             verdict,
-            note: (self.dropped_lines > 0).then_some(note),
             rows: std::mem::take(&mut self.lines),
         }
     }

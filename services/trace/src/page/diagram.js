@@ -1,515 +1,428 @@
-'use strict';
-// The space-time diagram: places from top to bottom, time from left to right.
+// Draws the space-time diagram, with lanes from top to bottom and time from left to right, and the overview below it.
 
-const LABELS = 140; // the width of the column with the places' names
-const AXIS = 22; // the height of the line with the times
-// A message over more events than this is looked for on its own.
-const LONG = 200;
-// More events than this in view are drawn as density, and of their messages only so many: a browser without a graphics
-// card draws 5,000 slanted lines in 15 ms.
-const [MANY, SOME] = [4000, 1200];
+import { h } from './dom.js';
+import { clock, description, span, title } from './text.js';
+import { CATEGORIES } from './trace.js';
 
-function firstFrom(count, isBefore) {
-  let [low, high] = [0, count];
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (isBefore(middle)) low = middle + 1; else high = middle;
-  }
-  return low;
-}
+// Sizes in pixels.
+const AXIS = 26;
+const FLAGS = 26;
+/** Below the lanes, for the lengths of pauses. */
+const FOOT = 12;
+const LANE = { least: 28, most: 72 };
+const OVERVIEW = 36;
+/** The room before the first event, and after the last. */
+const INDENT = 16;
+const LAST_LABEL = 130;
+/** Pixels per unit of position at which labels fit. */
+export const READABLE = 24;
+const ZOOM_LIMIT = 2000;
+/** Of more events in view only a sample is drawn: a browser without a graphics card draws 5,000 slanted lines in 15 ms. */
+const EVENTS_DRAWN = 3000;
+const LABELS_DRAWN = 500;
+/** How many events before the view are searched for messages that reach into it. */
+const LOOK_BACK = 2000;
+const LABEL_ORDER = ['fault', 'commit', 'client', 'election', 'replication', 'internal', 'idle'];
+const FONT = 'Inter, system-ui, sans-serif';
 
-function shortTime(us) {
-  const [seconds, rest] = [Math.floor(us / 1e6), String(Math.floor(us % 1e6)).padStart(6, '0')];
-  return `${seconds}.${rest.slice(0, 3)} ${rest.slice(3)}`;
-}
+export class Diagram {
+  canvas = h('canvas.lanes', { tabindex: 0, role: 'img', 'aria-label': 'Space-time diagram. The list of events has the same content.' });
+  overview = h('canvas.overview', { 'aria-hidden': 'true' });
+  /** The position at the left edge. */
+  left = 0;
+  zoom = READABLE;
+  #isDue = false;
+  #histogram;
+  /** The labels of faults that were drawn, each `{ event, from, until }`. */
+  #flags = [];
 
-class Diagram {
-  constructor(trace, canvas, overview) {
-    Object.assign(this, { trace, canvas, overview });
-    this.pen = canvas.getContext('2d');
-    this.overviewPen = overview.getContext('2d');
-    this.evenly = true;
-    this.zoom = 24; // pixels for an average event
-    this.left = 0; // the position at the left edge
-    this.top = 0; // pixels
-    this.selected = -1;
-    this.pinned = -1;
-    this.matches = new Set();
-    this.isDue = false;
-    this.readColours();
-    this.down = this.findDown();
-    this.lanes = new Lanes(trace);
-  }
-
-  // What a node is to its group when the selected event happens.
-  standing(lane) {
-    const isDown = ({ node, from, until }) => node === lane.place.node && from <= this.selected && this.selected < until;
-    return this.down.some(isDown) ? 'down' : this.lanes.standing(lane, this.selected);
+  constructor(viewer) {
+    this.viewer = viewer;
   }
 
-  readColours() {
-    this.isOverviewOld = true;
-    const style = getComputedStyle(document.documentElement);
-    const names = ['back', 'band', 'line', 'text', 'faint', 'accent', 'bad', 'down', 'match', ...Object.keys(FAMILIES)];
-    this.colour = Object.fromEntries(names.map((name) => [name, style.getPropertyValue(`--${name}`).trim()]));
+  get layout() {
+    return this.viewer.layout;
   }
 
-  // When which node was down: rows from and until.
-  findDown() {
-    const [spans, open] = [[], new Map()];
-    for (let row = 0; row < this.trace.count; row++) {
-      const node = this.trace.places[this.trace.place[row]].node;
-      if (this.trace.sort(row) === 'down') open.set(node, row);
-      if (this.trace.sort(row) === 'up') {
-        // What it was before the first row is not known, unless it starts.
-        if (open.has(node)) spans.push({ node, from: open.get(node), until: row });
-        open.delete(node);
-      }
-    }
-    open.forEach((from, node) => spans.push({ node, from, until: this.trace.count - 1 }));
-    return spans;
+  /** The width of the column with the lanes' names. */
+  get margin() {
+    return (this.canvas.clientWidth < 600 ? 60 : 124) + (this.viewer.detail === 'role' ? 44 : 0);
   }
 
-  // Arranges the places, and the rows that are shown, in their order.
-  show(order, isPlaceShown) {
-    this.order = order;
-    this.lanes.arrange(isPlaceShown, this.canvas.clientHeight - AXIS);
-    this.placeRows();
+  get width() {
+    return Math.max(this.canvas.clientWidth - this.margin, 1);
   }
 
-  y(row) { return this.lanes.y[this.trace.place[row]]; }
-
-  // Where every row is: evenly, with a little room for pauses, or as time goes. Those that are not shown are where the
-  // last one that is was.
-  placeRows() {
-    const { trace, order } = this;
-    this.position = new Float64Array(trace.count);
-    const length = trace.at[order.at(-1) ?? 0] - trace.at[order[0] ?? 0];
-    const average = Math.max(length / Math.max(order.length, 1), 1e-3);
-    let [position, row] = [0, 0];
-    order.forEach((shown, index) => {
-      for (; row < shown; row++) this.position[row] = position;
-      const pause = index ? trace.at[shown] - trace.at[order[index - 1]] : 0;
-      position += this.evenly ? 1 + Math.min(5, Math.log2(1 + pause / 100) / 2) : pause / average;
-      this.position[shown] = position;
-      row = shown + 1;
-    });
-    for (; row < trace.count; row++) this.position[row] = position;
-    this.end = position;
-    const isLong = (row) => trace.sort(row) === 'sent' && this.position[trace.other[row]] - this.position[row] > LONG;
-    this.long = order.filter(isLong);
-    this.isOverviewOld = true;
+  #zoomToFit(end) {
+    return Math.max(this.width - INDENT - LAST_LABEL, 1) / Math.max(end, 1);
   }
 
-  get width() { return this.canvas.clientWidth - LABELS; }
-
-  x(row) { return LABELS + (this.position[row] - this.left) * this.zoom; }
-
-  resize() {
-    const ratio = window.devicePixelRatio || 1;
-    for (const canvas of [this.canvas, this.overview]) {
-      canvas.width = canvas.clientWidth * ratio;
-      canvas.height = canvas.clientHeight * ratio;
-      canvas.getContext('2d').setTransform(ratio, 0, 0, ratio, 0, 0);
-    }
-    this.isOverviewOld = true;
-    this.due();
+  x(index) {
+    return this.margin + (this.layout.position(index) - this.left) * this.zoom;
   }
 
-  due() {
-    if (this.isDue) return;
-    this.isDue = true;
-    requestAnimationFrame(() => { this.isDue = false; this.draw(); });
+  /** Events without a place are flags above the lanes. */
+  y(place) {
+    return place ? this.#laneY(this.layout.laneOf(place)) : AXIS + FLAGS / 2;
   }
 
-  limit() {
-    const least = Math.min(this.width / (this.end + 4), 24);
-    this.zoom = Math.min(Math.max(this.zoom, least), 400);
-    const room = this.width / this.zoom;
-    this.left = Math.max(-2, Math.min(this.left, this.end + 3 - room));
-    if (room > this.end + 5) this.left = -2;
-    this.top = Math.max(0, Math.min(this.top, this.lanes.height + AXIS - this.canvas.clientHeight));
+  #laneY(lane) {
+    return AXIS + FLAGS + (lane?.index + 0.5) * this.laneHeight;
   }
 
-  move(x, y) {
-    this.left += x / this.zoom;
-    this.top += y;
-    this.due();
+  moveBy(pixels) {
+    this.left += pixels / this.zoom;
+    this.drawSoon();
   }
 
-  zoomBy(factor, x = LABELS + this.width / 2) {
-    const under = this.left + (x - LABELS) / this.zoom;
+  zoomBy(factor, x = this.margin + this.width / 2) {
+    const position = this.left + (x - this.margin) / this.zoom;
     this.zoom *= factor;
-    this.limit();
-    this.left = under - (x - LABELS) / this.zoom;
-    this.due();
+    this.#clamp();
+    this.left = position - (x - this.margin) / this.zoom;
+    this.drawSoon();
   }
 
-  zoomToAll() {
-    this.zoom = Math.min(this.width / (this.end + 4), 90);
-    this.left = 0;
-    this.due();
+  /** Shows everything from the first event to this position. */
+  fit(end = this.layout.length) {
+    this.zoom = Math.min(this.#zoomToFit(end), 3 * READABLE);
+    this.left = -INDENT / this.zoom;
+    this.drawSoon();
   }
 
-  // Brings a row into view, at this share of the width if it is not.
-  reveal(row, share = 0.5, always = false) {
-    const [x, y] = [this.x(row) - LABELS, this.y(row)];
-    if (always || x < 40 || x > this.width - 60) this.left = this.position[row] - (this.width * share) / this.zoom;
-    const room = this.canvas.clientHeight - AXIS;
-    if (y >= 0 && (y - this.top < this.lanes.each || y - this.top > room - this.lanes.each)) this.top = y - room / 2;
-    this.due();
+  /** Moves an event to this share of the width. */
+  place(event, share) {
+    this.left = this.layout.position(event.index) - (this.width * share) / this.zoom;
+    this.drawSoon();
   }
 
-  isInView(row) {
-    const [x, y] = [this.x(row), this.y(row) - this.top];
-    return x >= LABELS && x <= this.canvas.clientWidth && (y < 0 || (y > 0 && y < this.canvas.clientHeight - AXIS));
+  reveal(event) {
+    const x = this.x(event.index) - this.margin;
+    if (x < 16 || x > this.width - 60) this.place(event, 0.5);
+    this.drawSoon();
   }
 
-  // The index in `order` of the first row at or behind a position.
-  indexAt(position) {
-    return firstFrom(this.order.length, (index) => this.position[this.order[index]] < position);
-  }
-
-  // The row at a point of the canvas, if one is near.
-  rowAt(x, y) {
-    const at = (pixel) => this.indexAt(this.left + (pixel - LABELS) / this.zoom);
-    let [best, distance] = [-1, 14 ** 2];
-    for (let index = at(x - 14); index < at(x + 14); index++) {
-      const row = this.order[index];
-      const away = (this.x(row) - x) ** 2 + (this.y(row) - this.top + AXIS - y) ** 2;
-      if (away < distance) [best, distance] = [row, away];
+  /** The event near a point of the canvas, if there is one. */
+  eventAt(x, y, reach) {
+    const countBefore = pixel => this.layout.countBefore(this.left + (pixel - this.margin) / this.zoom);
+    let nearest = this.#flags.find(flag => y > AXIS && y < AXIS + FLAGS && x >= flag.from && x <= flag.until)?.event;
+    let distance = nearest ? 0 : reach;
+    for (const event of this.layout.events.slice(countBefore(x - reach), countBefore(x + reach))) {
+      const away = Math.hypot(this.x(event.index) - x, this.y(event.place) - y);
+      if (away >= distance) continue;
+      nearest = event;
+      distance = away;
     }
-    return best;
+    return x < this.margin ? undefined : nearest;
   }
 
-  placeAt(y) {
-    const lane = this.lanes.at(y + this.top - AXIS);
-    return lane ? this.lanes.foremost(lane) : -1;
+  #clamp() {
+    this.zoom = Math.min(Math.max(this.zoom, Math.min(this.#zoomToFit(this.layout.length), READABLE)), ZOOM_LIMIT);
+    const last = this.layout.length - (this.width - LAST_LABEL) / this.zoom;
+    this.left = Math.max(Math.min(this.left, last), -INDENT / this.zoom);
   }
 
-  draw() {
-    this.limit();
-    const { pen, canvas } = this;
-    const [width, height] = [canvas.clientWidth, canvas.clientHeight];
-    pen.fillStyle = this.colour.back;
-    pen.fillRect(0, 0, width, height);
-    const [first, last] = [this.indexAt(this.left), this.indexAt(this.left + this.width / this.zoom)];
-    pen.save();
-    pen.beginPath();
-    pen.rect(0, AXIS, width, height - AXIS);
-    pen.clip();
-    pen.translate(0, AXIS - this.top);
-    this.drawPlaces(width);
-    this.drawMessages(first, last);
-    if (last - first > MANY) this.drawDensity(first, last); else this.drawEvents(first, last);
-    this.drawMarks(first, last);
-    this.drawNames();
-    pen.restore();
-    this.drawAxis(width, first, last);
-    if (this.trace.violated >= 0) this.drawFlag();
-    this.drawOverview();
-  }
-
-  drawPlaces(width) {
-    const { pen } = this;
-    const { list, each } = this.lanes;
-    let isOdd = true;
-    for (const lane of list) {
-      if (lane.starts) isOdd = !isOdd;
-      pen.fillStyle = isOdd ? this.colour.band : this.colour.back;
-      pen.fillRect(0, lane.y - each / 2, width, each);
-    }
-    pen.fillStyle = this.colour.down;
-    for (const { node, from, until } of this.down) {
-      const [left, right] = [Math.max(this.x(from), LABELS), Math.min(this.x(until), width)];
-      if (right <= left) continue;
-      list.filter((lane) => lane.place.node === node).forEach((lane) => pen.fillRect(left, lane.y - each / 2, right - left, each));
-    }
-    pen.strokeStyle = this.colour.line;
-    pen.lineWidth = 1;
-    pen.beginPath();
-    list.forEach(({ y }) => { pen.moveTo(LABELS, Math.floor(y) + 0.5); pen.lineTo(width, Math.floor(y) + 0.5); });
-    pen.stroke();
-  }
-
-  // Lines from where something was sent to where it came; of too many, some.
-  drawMessages(first, last) {
-    const { trace, pen, order } = this;
-    const begin = this.indexAt(this.left - LONG);
-    const every = last - first > MANY ? Math.ceil((last - begin) / SOME) : 1;
-    const paths = new Map();
-    const line = (row) => {
-      const other = trace.other[row];
-      const isHanded = trace.sort(row) === 'handed';
-      if (!isHanded && !trace.isSending(row)) return;
-      const [from, to] = [this.y(row), this.lanes.y[other < 0 ? trace.to[row] : trace.place[other]]];
-      if (!(from >= 0 && to >= 0)) return;
-      const isLost = trace.isLost(row);
-      const kind = isLost ? 'bad' : trace.family[row];
-      if (!paths.has(kind)) paths.set(kind, new Path2D());
-      const path = paths.get(kind);
-      const x = this.x(row);
-      if (isHanded || (other >= 0 && !isLost)) {
-        path.moveTo(x, from);
-        path.lineTo(isHanded ? x + Math.min(this.zoom / 2, 8) : this.x(other), to);
-        return;
-      }
-      // It gets half of the way: lost, or not there yet when the trace ends.
-      const [endX, endY] = [Math.max((x + this.x(other < 0 ? row : other)) / 2, x + Math.min(this.zoom, 20)), (from + to) / 2];
-      path.moveTo(x, from);
-      path.lineTo(endX, endY);
-      if (isLost && this.zoom > 3) {
-        path.moveTo(endX - 4, endY - 4); path.lineTo(endX + 4, endY + 4);
-        path.moveTo(endX - 4, endY + 4); path.lineTo(endX + 4, endY - 4);
-      }
-    };
-    for (let index = begin; index < last; index++) {
-      if (every === 1 || index % every === 0) line(order[index]);
-    }
-    const isBehind = (index) => this.position[this.long[index]] < this.left - LONG;
-    for (let index = firstFrom(this.long.length, isBehind) - 1, left = SOME; index >= 0 && left > 0; index--, left--) {
-      if (this.position[trace.other[this.long[index]]] >= this.left) line(this.long[index]);
-    }
-    pen.globalAlpha = every > 1 ? 0.25 : 0.6;
-    paths.forEach((path, kind) => {
-      pen.strokeStyle = this.colour[kind];
-      pen.lineWidth = kind === 'bad' ? 1.5 : 1;
-      pen.stroke(path);
+  drawSoon() {
+    if (this.#isDue) return;
+    this.#isDue = true;
+    requestAnimationFrame(() => {
+      this.#isDue = false;
+      this.#draw();
     });
+  }
+
+  #draw() {
+    const { layout, canvas } = this;
+    // The lanes fill the window's height if they can.
+    const room = Math.max(innerHeight - canvas.getBoundingClientRect().top - scrollY - OVERVIEW - 22, 440) - AXIS - FLAGS - FOOT;
+    this.laneHeight = Math.floor(Math.min(Math.max(room / layout.lanes.length, LANE.least), LANE.most));
+    this.height = AXIS + FLAGS + Math.max(layout.lanes.length * this.laneHeight, 200) + FOOT;
+    this.pen = penFor(canvas, this.height);
+    this.colours = readColours(canvas.parentNode);
+    this.#clamp();
+    const first = layout.countBefore(this.left);
+    const last = layout.countBefore(this.left + this.width / this.zoom);
+    const stride = Math.ceil((last - first + 1) / EVENTS_DRAWN);
+    const inView = layout.events.slice(first, last);
+    const sample = inView.filter((event, index) => index % stride === 0 && event.place);
+    this.#drawLanes();
+    this.#drawPauses();
+    this.#drawMessages([...layout.events.slice(Math.max(first - LOOK_BACK, 0), first), ...sample]);
+    this.#drawFlags(inView.filter(event => !event.place));
+    this.#drawMarks(sample);
+    this.#drawSelection();
+    if (this.zoom >= READABLE / 4) this.#drawLabels(sample);
+    this.#drawNames();
+    this.#drawAxis(inView);
+    this.#drawOverview();
+  }
+
+  #fill(colour, x, y, width, height) {
+    this.pen.fillStyle = colour;
+    this.pen.fillRect(x, y, width, height);
+  }
+
+  #text(text, x, y, colour, { weight = 400, size = 11.5, align = 'left' } = {}) {
+    Object.assign(this.pen, { font: `${weight} ${size}px ${FONT}`, fillStyle: colour, textAlign: align, textBaseline: 'middle' });
+    this.pen.fillText(text, x, y);
+  }
+
+  #colourOf(event) {
+    return this.colours[event.kind === 'lost' ? 'fault' : event.category];
+  }
+
+  #drawLanes() {
+    const { colours, laneHeight, viewer: { trace } } = this;
+    const right = this.canvas.clientWidth;
+    const band = ({ from, until }, colour, y, height) => {
+      const left = Math.max(this.x(from), 0);
+      this.#fill(colour, left, y - height / 2, Math.max(Math.min(this.x(until), right) - left, 0), height);
+    };
+    for (const lane of this.layout.lanes) {
+      const y = Math.floor(this.#laneY(lane));
+      if (this.#startsGroup(lane)) this.#fill(colours.line, 0, Math.floor(y - laneHeight / 2), right, 1);
+      for (const it of trace.leaderships) if (it.node === lane.node && it.group === lane.group) band(it, colours.leading, y + 0.5, 9);
+      for (const it of trace.downtimes) if (it.node === lane.node) band(it, colours.down, y, laneHeight - 4);
+      this.#fill(colours.strong, 0, y, right, 1);
+    }
+  }
+
+  #startsGroup(lane) {
+    return lane.index === 0 || this.layout.lanes[lane.index - 1].group !== lane.group;
+  }
+
+  /** Where steps have equal widths, long pauses and gaps would otherwise be invisible. */
+  #drawPauses() {
+    for (const { event, previous } of this.viewer.scale === 'steps' ? this.layout.pauses : []) {
+      const left = this.x(previous.index) + 10;
+      const width = this.x(event.index) - 10 - left;
+      if (width < 12 || left + width < 0 || left > this.canvas.clientWidth) continue;
+      this.#fill(this.colours.pause, left, AXIS + FLAGS, width, this.height);
+      this.#text(`+${span(event.at - previous.at)}`, left + width / 2, this.height - 9, this.colours.muted, { align: 'center', size: 10.5 });
+    }
+  }
+
+  /** Where a message starts and ends; nothing if the event sends none. */
+  #arrowOf(event) {
+    if (!event.to) return undefined;
+    const from = { x: this.x(event.index), y: this.y(event.place) };
+    const to = { x: event.other ? this.x(event.other.index) : from.x + this.zoom / 2, y: this.y(event.other?.place ?? event.to) };
+    const isLost = event.kind === 'lost' || event.other?.kind === 'lost';
+    return { from, to, isLost };
+  }
+
+  #drawMessages(events) {
+    const { pen } = this;
+    for (const event of events) {
+      const arrow = this.#arrowOf(event);
+      if (!arrow || arrow.to.x < this.margin || arrow.from.y === arrow.to.y) continue;
+      const isMain = event.category === 'commit' || event.category === 'client';
+      pen.globalAlpha = (isMain ? 0.95 : 0.55) * Math.min(1, 0.4 + this.zoom / READABLE);
+      this.#drawArrow(arrow, this.colours[event.category], isMain ? 1.5 : 1);
+    }
     pen.globalAlpha = 1;
   }
 
-  // Where something happens, by pixel: neighbours are one stroke.
-  drawDensity(first, last) {
-    const { trace, pen, order } = this;
-    const columns = this.width + 1;
-    const filled = new Map();
-    for (let index = first; index < last; index++) {
-      const row = order[index];
-      const y = this.y(row);
-      if (y < 0) continue;
-      if (!filled.has(y)) filled.set(y, new Uint8Array(columns));
-      filled.get(y)[Math.max(0, Math.floor(this.x(row) - LABELS))] |= trace.family[row] === 'fault' ? 2 : 1;
-    }
-    for (const [bit, colour, half] of [[1, this.colour.paxos, 3], [2, this.colour.fault, 6]]) {
-      pen.fillStyle = colour;
-      pen.beginPath();
-      filled.forEach((cells, y) => {
-        for (let cell = 0; cell < columns; cell++) {
-          if (!(cells[cell] & bit)) continue;
-          const from = cell;
-          while (cells[cell + 1] & bit) cell++;
-          pen.rect(LABELS + from, y - half, cell - from + 1, 2 * half);
-        }
-      });
-      pen.fill();
-    }
-  }
-
-  drawEvents(first, last) {
-    const { trace, pen, order } = this;
-    const size = Math.max(1.5, Math.min(4, this.zoom / 4));
-    const paths = new Map();
-    const next = new Map(); // by place: where the next event is
-    pen.font = '10px ui-monospace, monospace';
-    const letter = pen.measureText('m').width;
-    for (let index = last - 1; index >= first; index--) {
-      const row = order[index];
-      const y = this.y(row);
-      if (y < 0) continue;
-      const [x, sort] = [this.x(row), trace.sort(row)];
-      const key = `${sort === 'lost' || sort === 'violated' ? 'bad' : trace.family[row]} ${sort === 'sent' ? 'open' : 'full'}`;
-      if (!paths.has(key)) paths.set(key, new Path2D());
-      shape(paths.get(key), sort, x, y, size);
-      const room = (next.get(y) ?? this.canvas.clientWidth + 200) - x - size - 8;
-      next.set(y, x);
-      if (room > 5 * letter && sort !== 'violated') this.drawLabel(row, x + size + 3, y, Math.floor(room / letter));
-    }
-    paths.forEach((path, key) => {
-      const [colour, fill] = key.split(' ');
-      pen.fillStyle = fill === 'open' ? this.colour.back : this.colour[colour];
-      pen.strokeStyle = this.colour[colour];
-      pen.lineWidth = 1.2;
-      pen.fill(path);
-      pen.stroke(path);
-    });
-  }
-
-  drawLabel(row, x, y, letters) {
-    const { pen, trace } = this;
-    const name = trace.name(row);
-    if (name.length > letters + 2) return;
-    const rest = letters > name.length + 6 ? ` ${shortened(trace.about(row).text)}` : '';
-    const text = (name + rest).length > letters ? `${(name + rest).slice(0, letters - 1)}…` : name + rest;
-    pen.fillStyle = this.colour.text;
-    pen.fillText(text, x, y - 2.5);
-  }
-
-  // What is selected, what was found, what failed.
-  drawMarks(first, last) {
-    const { trace, pen } = this;
-    const ring = (row, colour, radius) => {
-      const y = this.y(row);
-      if (y < 0) return;
-      pen.strokeStyle = colour;
-      pen.lineWidth = 2;
-      pen.beginPath();
-      pen.arc(this.x(row), y, radius, 0, 7);
-      pen.stroke();
-    };
-    if (this.matches.size && last - first <= MANY) {
-      this.order.slice(first, last).filter((row) => this.matches.has(row)).forEach((row) => ring(row, this.colour.match, 6));
-    }
-    if (trace.violated >= 0) this.drawViolation();
-    if (this.selected < 0) return;
-    const x = this.x(this.selected);
-    pen.strokeStyle = this.colour.accent;
-    pen.lineWidth = 1;
-    pen.setLineDash([3, 3]);
+  #drawArrow({ from, to, isLost }, colour, lineWidth) {
+    const { pen } = this;
+    Object.assign(pen, { strokeStyle: colour, fillStyle: colour, lineWidth });
+    pen.setLineDash(isLost ? [4, 3] : []);
     pen.beginPath();
-    pen.moveTo(x, 0);
-    pen.lineTo(x, this.lanes.height);
+    pen.moveTo(from.x, from.y);
+    pen.lineTo(to.x, to.y);
     pen.stroke();
     pen.setLineDash([]);
-    ring(this.selected, this.colour.accent, 8);
-    const other = trace.other[this.selected];
-    if (other >= 0 && this.y(other) >= 0 && this.y(this.selected) >= 0) {
-      pen.lineWidth = 2.5;
-      pen.beginPath();
-      pen.moveTo(x, this.y(this.selected));
-      pen.lineTo(this.x(other), this.y(other));
-      pen.stroke();
-    }
+    if (isLost || this.zoom < READABLE / 4) return;
+    const angle = Math.atan2(to.y - from.y, to.x - from.x);
+    const size = 5 + 2 * lineWidth;
+    pen.beginPath();
+    pen.moveTo(to.x, to.y);
+    for (const side of [-0.4, 0.4]) pen.lineTo(to.x - size * Math.cos(angle + side), to.y - size * Math.sin(angle + side));
+    pen.fill();
   }
 
-  drawViolation() {
-    const { pen, trace } = this;
-    const x = this.x(trace.violated);
-    if (x < LABELS || x > this.canvas.clientWidth) return;
-    pen.fillStyle = this.colour.bad;
-    pen.fillRect(x - 1, 0, 2, this.lanes.height);
-  }
-
-  // What has failed, above everything else.
-  drawFlag() {
-    const { pen, trace } = this;
-    const x = this.x(trace.violated);
-    if (x < LABELS || x > this.canvas.clientWidth) return;
-    pen.font = 'bold 11px system-ui, sans-serif';
-    const text = `✗ ${trace.name(trace.violated)}`;
-    const width = pen.measureText(text).width + 10;
-    const left = x + width > this.canvas.clientWidth ? x - width + 1 : x - 1;
-    pen.fillStyle = this.colour.bad;
-    pen.fillRect(left, 2, width, AXIS - 2);
-    pen.fillStyle = this.colour.back;
-    pen.fillText(text, left + 5, 15);
-  }
-
-  drawNames() {
+  #drawMarks(events) {
     const { pen } = this;
-    pen.fillStyle = this.colour.back;
-    pen.fillRect(0, 0, LABELS - 1, this.lanes.height + this.canvas.clientHeight);
-    for (const lane of this.lanes.list) {
-      const [y, isPinned] = [lane.y, lane.ids.includes(this.pinned)];
-      if (isPinned) {
-        pen.fillStyle = this.colour.accent;
-        pen.fillRect(0, y - this.lanes.each / 2, 3, this.lanes.each);
+    const size = Math.min(Math.max(this.zoom / 5, 1.2), 3.2);
+    for (const event of events) {
+      const x = this.x(event.index);
+      const y = this.y(event.place) + 0.5;
+      Object.assign(pen, { fillStyle: this.#colourOf(event), strokeStyle: this.#colourOf(event), lineWidth: 1.6 });
+      pen.beginPath();
+      if (event.kind === 'lost') {
+        for (const side of [-size - 1, size + 1]) {
+          pen.moveTo(x - side, y - size - 1);
+          pen.lineTo(x + side, y + size + 1);
+        }
+        pen.stroke();
+      } else if (event.to) {
+        pen.arc(x, y, size, 0, 2 * Math.PI);
+      } else if (event.kind !== 'arrived') {
+        pen.roundRect(x - size - 1, y - size - 1, 2 * size + 2, 2 * size + 2, 1.5);
       }
-      pen.fillStyle = this.colour.text;
-      pen.font = 'bold 12px system-ui, sans-serif';
-      if (lane.starts) pen.fillText(lane.title, 8, y + 4);
-      const note = this.lanes.apart ? lane.place.role : this.standing(lane);
-      pen.font = '11px system-ui, sans-serif';
-      pen.fillStyle = isPinned || note === 'leads' ? this.colour.accent : this.colour.faint;
-      pen.textAlign = 'right';
-      pen.fillText(note, LABELS - 8, y + 4);
-      pen.textAlign = 'left';
+      pen.fill();
+      if (this.viewer.matches.has(event)) this.#ring(event, this.colours.election, 7);
     }
-    pen.fillStyle = this.colour.line;
-    pen.fillRect(LABELS - 1, 0, 1, this.lanes.height + this.canvas.clientHeight);
   }
 
-  drawAxis(width, first, last) {
-    const { pen, trace, order } = this;
-    pen.fillStyle = this.colour.back;
-    pen.fillRect(0, 0, width, AXIS);
-    pen.fillStyle = this.colour.faint;
-    pen.font = '10px ui-monospace, monospace';
-    pen.fillText('seconds', 8, 14);
-    let free = LABELS;
-    for (let index = first; index < last; index++) {
-      const x = this.x(order[index]);
-      if (x < free) {
-        index = Math.max(index, this.indexAt(this.left + (free - LABELS) / this.zoom) - 1);
-        continue;
+  #ring(event, colour, radius) {
+    Object.assign(this.pen, { strokeStyle: colour, lineWidth: 2 });
+    this.pen.beginPath();
+    this.pen.arc(this.x(event.index), this.y(event.place) + 0.5, radius, 0, 2 * Math.PI);
+    this.pen.stroke();
+  }
+
+  #drawSelection() {
+    const { selected } = this.viewer;
+    if (!selected?.place) return;
+    const arrow = this.#arrowOf(selected.source);
+    if (arrow) this.#drawArrow(arrow, this.colours[selected.category], 3);
+    this.#ring(selected, this.colours.text, 8);
+  }
+
+  /** Faults, gaps and the failure are vertical lines, with a label where there is room. */
+  #drawFlags(events) {
+    const { pen, colours, viewer } = this;
+    const importance = event => (event === viewer.selected ? 0 : isSevere(event) ? 1 : 2);
+    this.#flags = [];
+    for (const event of events.toSorted((a, b) => importance(a) - importance(b))) {
+      const x = Math.round(this.x(event.index));
+      const colour = isSevere(event) ? colours.fault : colours.strong;
+      this.#fill(colour, x - 1, AXIS + FLAGS - 4, event === viewer.selected ? 2 : 1, this.height);
+      const whole = event.kind === 'fault' || event.kind === 'triggered' ? description(event) : event.name;
+      const text = whole.length > 44 ? `${whole.slice(0, 43)}…` : whole;
+      pen.font = `600 11.5px ${FONT}`;
+      const width = pen.measureText(text).width + 16;
+      const from = Math.max(Math.min(x - 8, this.canvas.clientWidth - width - 4), this.margin);
+      if (this.#flags.some(flag => from < flag.until + 4 && flag.from < from + width + 4)) continue;
+      this.#flags.push({ event, from, until: from + width });
+      pen.fillStyle = isSevere(event) ? colours.solid : colours.line;
+      pen.beginPath();
+      pen.roundRect(from, AXIS + 3, width, FLAGS - 6, 6);
+      pen.fill();
+      this.#text(text, from + 8, AXIS + FLAGS / 2 + 0.5, isSevere(event) ? colours.onSolid : colours.text, { weight: 600 });
+    }
+  }
+
+  /** Labels the most important events first, and omits labels that would overlap. */
+  #drawLabels(events) {
+    const { pen, colours, viewer } = this;
+    const rank = event => (event === viewer.selected ? -1 : LABEL_ORDER.indexOf(event.category) + (event.link?.acknowledged ? 9 : 0));
+    const taken = [];
+    const labelled = events.filter(event => event.source === event && event.kind !== 'arrived');
+    for (const event of labelled.toSorted((a, b) => rank(a) - rank(b)).slice(0, LABELS_DRAWN)) {
+      const text = title(event);
+      const laneY = this.y(event.place);
+      const x = this.x(event.index) - 4;
+      // One label serves a message to several receivers.
+      if (taken.some(box => box.text === text && box.laneY === laneY && box.x === x)) continue;
+      const weight = rank(event) < LABEL_ORDER.indexOf('replication') ? 600 : 400;
+      pen.font = `${weight} 11.5px ${FONT}`;
+      const width = pen.measureText(text).width;
+      const isUpwards = this.y(event.other?.place ?? event.to ?? event.place) < laneY;
+      const sides = (isUpwards ? [1, -1] : [-1, 1]).map(side => laneY + side * 13);
+      const isFree = y => !taken.some(box => Math.abs(box.y - y) < 12 && x < box.x + box.width + 6 && box.x < x + width + 6);
+      const y = sides.find(isFree);
+      if (y === undefined) continue;
+      taken.push({ text, laneY, x, y, width });
+      Object.assign(pen, { strokeStyle: colours.surface, lineWidth: 3.5, lineJoin: 'round', textAlign: 'left', textBaseline: 'middle' });
+      pen.strokeText(text, x, y);
+      this.#text(text, x, y, weight === 600 ? colours.text : colours.muted, { weight });
+    }
+  }
+
+  #drawNames() {
+    const { colours, margin, laneHeight, viewer: { trace, selected } } = this;
+    const isNarrow = this.canvas.clientWidth < 600;
+    const isNow = ({ from, until }) => from <= selected?.index && selected.index < until;
+    this.#fill(colours.surface, 0, AXIS, margin, this.height);
+    this.#fill(colours.line, margin - 1, AXIS, 1, this.height);
+    for (const lane of this.layout.lanes) {
+      const y = this.#laneY(lane) + 0.5;
+      const left = isNarrow ? 8 : 18;
+      if (this.#startsGroup(lane)) {
+        this.#fill(colours.line, 0, Math.floor(y - 0.5 - laneHeight / 2), margin, 1);
+        if (lane.group) this.#text(lane.group, left, y, colours.text, { weight: 650, size: 13 });
       }
-      pen.fillRect(x, AXIS - 4, 1, 4);
-      pen.fillText(shortTime(trace.at[order[index]]), x + 3, 14);
-      free = x + 100;
+      this.#text(lane.node ?? lane.name, lane.group ? left + (isNarrow ? 24 : 28) : left, y, colours.text, { size: isNarrow ? 12 : 13 });
+      const isDown = trace.downtimes.some(it => it.node === lane.node && isNow(it));
+      const leads = trace.leaderships.some(it => it.node === lane.node && it.group === lane.group && isNow(it));
+      const note = lane.role ?? (isNarrow ? '' : isDown ? 'down' : leads ? 'leader' : '');
+      this.#text(note, margin - 8, y, note === 'down' ? colours.fault : colours.muted, { align: 'right', size: isNarrow ? 9 : 11 });
     }
-    pen.fillStyle = this.colour.line;
-    pen.fillRect(0, AXIS - 1, width, 1);
   }
 
-  drawOverview() {
-    const { overviewPen: pen, overview, trace, order } = this;
-    const [width, height] = [overview.clientWidth, overview.clientHeight];
-    const x = (position) => (position / Math.max(this.end, 1)) * width;
-    if (this.isOverviewOld) {
-      this.isOverviewOld = false;
-      this.background = this.drawBackground(x, width, height);
+  #drawAxis(events) {
+    const { colours } = this;
+    const right = this.canvas.clientWidth;
+    this.#fill(colours.sunken, 0, 0, right, AXIS);
+    this.#fill(colours.line, 0, AXIS - 1, right, 1);
+    this.#text('Time, s', right < 600 ? 8 : 18, AXIS / 2, colours.muted);
+    let free = this.margin;
+    for (const event of events) {
+      const x = Math.round(this.x(event.index));
+      if (x < free || x > right - 66) continue;
+      this.#fill(colours.strong, x, 7, 1, AXIS - 7);
+      this.#text(clock(event.at), x + 5, AXIS / 2, colours.muted, { size: 11 });
+      free = x + 110;
     }
-    pen.drawImage(this.background, 0, 0, width, height);
-    pen.strokeStyle = this.colour.accent;
-    pen.lineWidth = 2;
-    pen.strokeRect(x(this.left) + 1, 1, Math.max(x(this.width / this.zoom) - 2, 4), height - 2);
   }
 
-  // How much happens when, with what came from outside above it.
-  drawBackground(x, width, height) {
-    const { trace, order } = this;
-    const image = new OffscreenCanvas(this.overview.width, this.overview.height);
-    const pen = image.getContext('2d');
-    pen.scale(image.width / width, image.height / height);
-    const counts = new Float64Array(Math.ceil(width) + 1);
-    const faults = new Set();
-    for (const row of order) {
-      const column = Math.floor(x(this.position[row]));
-      counts[column]++;
-      if (trace.family[row] === 'fault') faults.add(column);
+  /** The events over the whole time, the faults among them, and the part that is in view. */
+  #drawOverview() {
+    const { colours, layout, viewer: { trace } } = this;
+    const width = this.overview.clientWidth;
+    const x = time => (time / this.duration) * (width - 3);
+    this.pen = penFor(this.overview, OVERVIEW);
+    if (this.#histogram?.layout !== layout || this.#histogram.width !== width) {
+      const counts = new Uint32Array(Math.ceil(width / 3) + 1);
+      for (const event of layout.events) counts[Math.floor(x(event.at) / 3)]++;
+      this.#histogram = { layout, width, counts, most: Math.max(...counts, 1) };
     }
-    const most = counts.reduce((a, b) => Math.max(a, b), 1);
-    pen.fillStyle = this.colour.band;
-    pen.fillRect(0, 0, width, height);
-    pen.fillStyle = this.colour.paxos;
+    const { counts, most } = this.#histogram;
+    const timeAt = position => layout.events[Math.min(layout.countBefore(position), layout.events.length - 1)]?.at ?? 0;
+    const from = x(timeAt(this.left));
+    const until = x(timeAt(this.left + this.width / this.zoom));
+    this.#fill(colours.leading, from, 0, until - from + 3, OVERVIEW);
     counts.forEach((count, column) => {
-      const bar = (count / most) * (height - 10);
-      pen.fillRect(column, height - bar, 1, bar);
+      const bar = Math.ceil(Math.sqrt(count / most) * (OVERVIEW - 12));
+      this.#fill(colours.internal, column * 3, OVERVIEW - bar, 2, bar);
     });
-    pen.fillStyle = this.colour.fault;
-    faults.forEach((column) => pen.fillRect(column, 0, 1.5, 6));
-    if (trace.violated >= 0) {
-      pen.fillStyle = this.colour.bad;
-      pen.fillRect(Math.min(x(this.position[trace.violated]) - 1, width - 3), 0, 3, height);
-    }
-    return image;
+    for (const fault of trace.faults) this.#fill(colours.fault, x(fault.at), 0, 2, 8);
+    if (trace.failure) this.#fill(colours.fault, x(trace.failure.at), 0, 3, OVERVIEW);
+    Object.assign(this.pen, { strokeStyle: colours.replication, lineWidth: 1.5 });
+    this.pen.strokeRect(from, 1, until - from + 3, OVERVIEW - 2);
+  }
+
+  /** The time that the overview spans, in microseconds. */
+  get duration() {
+    return Math.max(this.viewer.trace.events.at(-1)?.at ?? 0, 1);
   }
 }
 
-// Sent: open circle; arrived: full; from outside: triangle; anything else: square.
-function shape(path, sort, x, y, size) {
-  if (sort === 'sent' || sort === 'arrived' || sort === 'handed') {
-    path.moveTo(x + size, y);
-    path.arc(x, y, size, 0, 7);
-  } else if (sort === 'lost') {
-    path.moveTo(x - size, y - size); path.lineTo(x + size, y + size);
-    path.moveTo(x - size, y + size); path.lineTo(x + size, y - size);
-  } else if (['fault', 'down', 'up', 'violated'].includes(sort)) {
-    path.moveTo(x, y - size * 1.4);
-    path.lineTo(x + size * 1.3, y + size);
-    path.lineTo(x - size * 1.3, y + size);
-    path.closePath();
-  } else {
-    path.rect(x - size * 0.8, y - size * 0.8, size * 1.6, size * 1.6);
-  }
+const isSevere = ({ kind }) => kind === 'fault' || kind === 'triggered' || kind === 'violated';
+
+/** Clears a canvas, and gives it this height and the screen's resolution. */
+function penFor(canvas, height) {
+  canvas.style.height = `${height}px`;
+  canvas.width = canvas.clientWidth * devicePixelRatio;
+  canvas.height = height * devicePixelRatio;
+  const pen = canvas.getContext('2d');
+  pen.scale(devicePixelRatio, devicePixelRatio);
+  return pen;
+}
+
+/** A canvas knows neither variables nor `light-dark()`, so an element resolves the style sheet's colours. */
+function readColours(parent) {
+  const probe = parent.appendChild(h('span'));
+  const read = (variable, tone = '') => {
+    probe.className = tone;
+    probe.style.color = `var(--${variable})`;
+    return getComputedStyle(probe).color;
+  };
+  const colours = { strong: read('line-strong'), solid: read('solid', 'bad'), onSolid: read('on-solid', 'bad') };
+  for (const name of ['surface', 'sunken', 'line', 'text', 'muted', 'leading', 'down', 'pause']) colours[name] = read(name);
+  for (const [name, { tone }] of Object.entries(CATEGORIES)) colours[name] = read('mark', tone);
+  probe.remove();
+  return colours;
 }

@@ -3,9 +3,7 @@
 mod progress;
 mod report;
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,8 +16,9 @@ use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, HuntProgress, LINES};
 use drachma_sim::shrink::ShrinkLimits;
 use drachma_sim::trace::TraceRetention;
-use drachma_sim::world::{RunOutcome as Run, scale};
+use drachma_sim::world::scale;
 
+use crate::trace_file::{self, TraceFile};
 use drachma::cli::exit::{Exit, Failure, Outcome};
 use drachma::cli::output::{self, Cell, Format};
 use progress::ProgressLine;
@@ -45,12 +44,12 @@ pub(crate) struct SimArgs {
     /// Number of threads [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub threads: Option<u16>,
-    /// Write the whole trace to this file: as a web page if its name ends in `.html`, else as text
+    /// Write the trace to this file: as a web page if its name ends in `.html`, otherwise as text
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
-    /// Maximum trace size before compression, such as `500KiB` or `1GiB`; a longer trace keeps only its end
-    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = size)]
-    pub trace_limit: usize,
+    #[arg(long, value_name = "SIZE", requires = "trace", value_parser = trace_file::parse_size)]
+    #[arg(help = trace_file::LIMIT_HELP)]
+    pub trace_limit: Option<usize>,
     /// Number of trace lines to print for a failure, and with `--seed` also for a success [default: 60]
     #[arg(long, value_name = "N")]
     pub lines: Option<usize>,
@@ -88,19 +87,6 @@ pub(crate) struct SimArgs {
 
 fn with_help() -> String {
     format!("Override what the seeds choose. A list of: {}", drachma_sim::plan::Overrides::HELP)
-}
-
-/// Reads a size such as `64MiB` or `1000`.
-///
-/// # Errors
-/// The allowed values.
-fn size(text: &str) -> Result<usize, String> {
-    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
-    let parsed = units.iter().find_map(|(unit, factor)| {
-        let number: usize = text.strip_suffix(unit)?.parse().ok()?;
-        number.checked_mul(*factor)
-    });
-    parsed.ok_or_else(|| "expected a size such as 1000, 500KiB, 64MiB or 1GiB".to_owned())
 }
 
 /// The default number of seeds.
@@ -203,25 +189,12 @@ fn hunt(args: &SimArgs, format: Format, stop: &AtomicBool) -> Outcome {
 }
 
 fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> Outcome {
-    // Created before the run, so that a wrong path is reported at once.
-    let file = args.trace.as_deref().map(|path| create(path).map(|file| (path, file))).transpose()?;
+    let file = args.trace.clone().map(|path| TraceFile::new(path, args.trace_limit)).transpose()?;
     let lines = args.lines.unwrap_or(LINES);
-    let is_page = args.trace.as_deref().is_some_and(|path| path.extension().is_some_and(|kind| kind == "html"));
-    let keep = match (&file, is_page) {
-        (None, _) => TraceRetention::lines(args.lines.unwrap_or(0)),
-        (Some(_), true) => TraceRetention::rows(args.trace_limit),
-        (Some(_), false) => TraceRetention::bytes(args.trace_limit),
-    };
+    let keep = file.as_ref().map_or(TraceRetention::lines(args.lines.unwrap_or(0)), TraceFile::retention);
     let mut run = REAL.run_plan(plan, keep, u64::MAX);
-    if let Some((path, file)) = file {
-        // Writing a page takes the lines out of the run.
-        let remark = (run.dropped_lines > 0).then(|| report::left_out(&run, args.trace_limit));
-        let written =
-            if is_page { write_page(file, plan, &mut run) } else { write_trace(file, plan, &run, args.trace_limit) };
-        written.map_err(|error| cannot_write(path, &error))?;
-        if let Some(remark) = remark {
-            eprintln!("{}: {remark}", path.display());
-        }
+    if let Some(file) = &file {
+        file.write(&mut run, &plan.to_string(), |run| run.page(plan))?;
     }
     let Some(violation) = run.verdict.violation() else {
         let shown = args.lines.unwrap_or(0).min(run.lines.len());
@@ -236,31 +209,6 @@ fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> O
     let failure = REAL.explain(plan, &run, violation, lines, shrinking);
     output::line(report::failure(&failure, format))?;
     Ok(exit_of(failure.violation.class))
-}
-
-fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::usage(format!("{}: {error}", path.display()))
-}
-
-fn create(path: &Path) -> Result<File, Failure> {
-    File::create(path).map_err(|error| cannot_write(path, &error))
-}
-
-fn write_trace(file: File, plan: &Plan, run: &Run, limit: usize) -> std::io::Result<()> {
-    let mut out = BufWriter::new(file);
-    if run.dropped_lines > 0 {
-        writeln!(out, "# {}", report::left_out(run, limit))?;
-    }
-    writeln!(out, "# {plan}: {} events, trace {:016x}", run.events, run.hash)?;
-    run.lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
-    writeln!(out, "# {}", run.verdict)?;
-    out.flush()
-}
-
-fn write_page(file: File, plan: &Plan, run: &mut Run) -> std::io::Result<()> {
-    let mut out = BufWriter::new(file);
-    run.page(plan).write(&mut out)?;
-    out.flush()
 }
 
 fn failovers(args: &SimArgs, count: u64, format: Format, stop: &AtomicBool) -> Outcome {

@@ -20,16 +20,6 @@ pub(super) struct Totals {
     pub(super) from: u64,
 }
 
-/// The remark that a trace was larger than its limit.
-pub(super) fn left_out(run: &RunOutcome, limit: usize) -> String {
-    let left_out = run.dropped_lines;
-    let kept = run.lines.len();
-    format!(
-        "the trace is larger than {limit} bytes (--trace-limit): the first {left_out} lines were dropped, the last \
-         {kept} kept"
-    )
-}
-
 pub(super) fn failure(failure: &Failure, format: Format) -> String {
     match format {
         Format::Table => format!("{failure}\n"),

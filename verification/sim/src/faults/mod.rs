@@ -5,6 +5,7 @@
 //! injects them.
 
 mod bit_rot;
+mod description;
 mod injector;
 
 pub use bit_rot::{BitRotOptions, DamageKind, DamageSite};

@@ -45,7 +45,7 @@ pub(crate) fn on_frame(
     };
     if !cluster.transport.network.is_connected(link, connection) {
         ctx.record(b"reset", || {
-            TraceEvent::Broken(number, sender, receiver, format!("is gone with a frame of {} bytes", bytes.len()))
+            TraceEvent::Broken(number, sender, receiver, format!("connection reset, {} bytes lost", bytes.len()))
         });
         return ctx.count(CoverageKind::Wire, coverage::wire(Wire::Reset));
     }
@@ -104,7 +104,7 @@ fn is_listening(nodes: &Nodes, endpoint: Endpoint) -> bool {
 /// The receiver does not exist any more.
 fn trace_undelivered(ctx: &mut Context<'_>, link: Link, number: u32) {
     let (sender, receiver) = link;
-    ctx.trace.note(ctx.now, || TraceEvent::Broken(number, sender, receiver, "comes to a node that is down".to_owned()));
+    ctx.trace.note(ctx.now, || TraceEvent::Broken(number, sender, receiver, "the receiver is down".to_owned()));
 }
 
 /// Handles a complete frame. `number` identifies its last part in the trace; `tainted` says that the network has

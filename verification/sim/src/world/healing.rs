@@ -27,7 +27,7 @@ use crate::clock::Drift;
 use crate::disk::Crash;
 use crate::draw::{between, shuffle};
 use crate::network::{Endpoint, Link};
-use crate::trace_event::TraceEvent;
+use crate::trace_event::{FaultStage, TraceEvent};
 
 /// The replicas that may vote.
 pub(crate) type Voters = BTreeSet<(NodeId, GroupId)>;
@@ -47,7 +47,9 @@ pub(crate) fn heal_network(ctx: &mut Context<'_>, cluster: &mut Cluster, upgrade
 /// Starts or resumes the chosen nodes, and lets all nodes notice the links that work again.
 pub(crate) fn heal_nodes(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime) {
     let healthy = cluster.healthy.clone();
-    ctx.record(b"heal", || TraceEvent::World("HEAL", format!("{healthy:?}")));
+    ctx.record(b"heal", || {
+        TraceEvent::Fault(FaultStage::Ended, format!("no more faults; {} nodes must recover", healthy.len()))
+    });
     for node in healthy_indexes(cluster) {
         heal_node(ctx, cluster, runtime, node);
     }

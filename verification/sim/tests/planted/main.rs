@@ -3,10 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-mod browser;
 mod hunt;
 mod model;
-mod page;
 mod shrinking;
-#[path = "../../../../tests/support/skip.rs"]
-mod skip;

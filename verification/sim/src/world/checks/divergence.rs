@@ -58,7 +58,7 @@ impl DivergenceCheck {
         ctx.is_state_corrupted = true;
         self.corrupted = Some(CorruptedReplica { group, node: id, recovered_at: ctx.now, attempts: 0 });
         ctx.count(CoverageKind::Damage, "state changed");
-        ctx.record(b"altered", || TraceEvent::Node(id, "has its state changed", group.to_string()));
+        ctx.record(b"altered", || TraceEvent::Node(id, "has its state corrupted", group.to_string()));
         true
     }
 

@@ -17,7 +17,7 @@ use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, pick};
 use crate::network::{Endpoint, FrameDamage, Link, Network};
 use crate::shape::ClusterShape;
-use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
+use crate::trace_event::{FaultStage, TraceEvent, TracedContent, TracedMessage};
 use crate::world::clients::failover::LeaderLoss;
 use crate::world::context::Context;
 use crate::world::events::{Event, LinkChange};
@@ -110,7 +110,7 @@ impl Transport {
             return; // All links were repaired at once.
         }
         self.network.heal_cut(links);
-        ctx.record(b"mend", || TraceEvent::World("HEALED", format!("{} links", links.len())));
+        ctx.record(b"mend", || TraceEvent::Fault(FaultStage::Ended, format!("{} links restored", links.len())));
         for (watcher, peer) in node_pairs(nodes, links) {
             self.schedule_link_change(ctx, nodes, watcher, peer, LinkChange::Up);
         }
@@ -279,7 +279,7 @@ impl Transport {
     /// Closes a connection, in this direction at once; both nodes will notice.
     pub(crate) fn close(&mut self, ctx: &mut Context<'_>, nodes: &Nodes, link: Link, why: &str) {
         let (sender, receiver) = link;
-        ctx.record(b"close", || TraceEvent::Broken(0, sender, receiver, format!("breaks {why}")));
+        ctx.record(b"close", || TraceEvent::Broken(0, sender, receiver, format!("closed {why}")));
         self.network.disconnect(ctx.now, link);
         if let (Endpoint::Node(a), Endpoint::Node(b)) = link {
             for (watcher, peer) in [(a, b), (b, a)] {

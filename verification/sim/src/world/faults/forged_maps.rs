@@ -42,7 +42,7 @@ pub(crate) fn send_forgery(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime
         && !map.reconcile_actions(id, host.disk.hosted().clone()).contains(&ReconcileAction::DeleteReplica(group));
     let fact = &mut map.groups[index];
     let choice = rng.below(5);
-    ctx.record(b"lie", || TraceEvent::Node(id, "hears a lie", format!("{choice} about {group}")));
+    ctx.record(b"lie", || TraceEvent::Node(id, "receives a forged map", format!("{choice} about {group}")));
     // The forgery says: the group is closed (0, 1), the forger is its only member (2), all nodes are removed (3), or an
     // entry is chosen (4).
     match choice {

@@ -15,7 +15,7 @@ use crate::coverage::{self, CoverageKind, Wire};
 use crate::draw::{exponential, pick, shuffle};
 use crate::faults::FaultKind;
 use crate::network::{Endpoint, Link};
-use crate::trace_event::TraceEvent;
+use crate::trace_event::{FaultStage, TraceEvent};
 use crate::world::checks::recovery::unfinished;
 use crate::world::clients::Clients;
 use crate::world::cluster::Cluster;
@@ -58,7 +58,12 @@ impl BrokenLink {
         self.ends = Some((a, b));
         cluster.transport.network.cut(&self.cut);
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Broken));
-        ctx.record(b"break", || TraceEvent::World("FAULT", format!("{kind:?}: the link from {a} to {b}")));
+        ctx.record(b"break", || {
+            TraceEvent::Fault(
+                FaultStage::Injected,
+                format!("cut {a}{}{b}", if kind == FaultKind::OneWay { "->" } else { "<->" }),
+            )
+        });
         if is_noticed {
             notify_ends(ctx, cluster, a, b, LinkChange::Down);
         }
@@ -67,7 +72,7 @@ impl BrokenLink {
     fn heal(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
         let Some((a, b)) = self.ends.take() else { return };
         cluster.transport.network.heal_cut(&std::mem::take(&mut self.cut));
-        ctx.record(b"mend", || TraceEvent::World("HEALED", format!("the link from {a} to {b}")));
+        ctx.record(b"mend", || TraceEvent::Fault(FaultStage::Ended, format!("link from {a} to {b} restored")));
         notify_ends(ctx, cluster, a, b, LinkChange::Up);
     }
 

@@ -21,7 +21,7 @@ use crate::disk::Crash;
 use crate::draw::shuffle;
 use crate::faults::{DiskDamage, FaultAction, Injector, InjectorView, TrapPoint};
 use crate::node::Node;
-use crate::trace_event::TraceEvent;
+use crate::trace_event::{FaultStage, TraceEvent};
 use damage::RESTART_DELAY;
 
 /// Time that a process takes to restart, in microseconds.
@@ -52,7 +52,7 @@ pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mu
         return;
     };
     ctx.count(CoverageKind::Fault, kind.name());
-    ctx.record(b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {action:?}")));
+    ctx.record(b"fault", || TraceEvent::Fault(FaultStage::of(std::slice::from_ref(&action)), action.to_string()));
     inject(ctx, cluster, runtime, action);
 }
 

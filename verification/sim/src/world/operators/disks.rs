@@ -324,7 +324,7 @@ pub(crate) fn clear_damage_if_readmitted(ctx: &mut Context<'_>, cluster: &mut Cl
         cluster.nodes[node].damaged = false;
         cluster.nodes[node].outdated = BTreeMap::new();
         ctx.count(CoverageKind::Damage, "admitted again");
-        ctx.record(b"admitted", || TraceEvent::Node(id, "belongs to its groups again", String::new()));
+        ctx.record(b"admitted", || TraceEvent::Node(id, "is readmitted", String::new()));
     }
 }
 

@@ -126,7 +126,7 @@ impl MemberOperator {
         group: GroupId,
         call: MembersCall,
     ) {
-        ctx.record(b"order", || TraceEvent::World("ORDER", format!("{group}: {call:?}")));
+        ctx.record(b"order", || TraceEvent::World("Membership order", format!("{group}: {call:?}")));
         self.ask_leader(ctx, cluster, group, OperatorCall::ChangeMembers(call));
     }
 
@@ -156,7 +156,7 @@ impl MemberOperator {
         group: GroupId,
         members: Members,
     ) {
-        ctx.record(b"members", || TraceEvent::World("MEMBERS", format!("{group}: {members:?}")));
+        ctx.record(b"members", || TraceEvent::World("Members changed", format!("{group}: {members:?}")));
         let before = cluster.memberships.members(group).cloned().unwrap_or_else(|| members.clone());
         for step in coverage_names(&before, &members) {
             ctx.count(CoverageKind::Growth, step);
@@ -193,7 +193,7 @@ impl MemberOperator {
         group: GroupId,
         has_open_work: bool,
     ) {
-        ctx.record(b"closed", || TraceEvent::World("CLOSED", group.to_string()));
+        ctx.record(b"closed", || TraceEvent::World("Group closed", group.to_string()));
         ctx.count(CoverageKind::Growth, "group closed");
         if let Some(group) = cluster.memberships.get_mut(group) {
             group.is_closed = true;
@@ -321,7 +321,7 @@ impl MemberOperator {
         if cluster.memberships.get(fact.group).is_some() {
             return ctx.fail("members", ViolationClass::Safety, format!("two orders have reserved {}", fact.group));
         }
-        ctx.record(b"found", || TraceEvent::World("BOOTSTRAP", format!("{fact:?}")));
+        ctx.record(b"found", || TraceEvent::World("Group created", format!("{fact:?}")));
         ctx.count(CoverageKind::Growth, "group created");
         let verdict = ctx.checkers.check_each(|checker| {
             checker.on_bootstrap(&fact);

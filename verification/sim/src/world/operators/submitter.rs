@@ -279,7 +279,7 @@ fn reset_placement_group(ctx: &mut Context<'_>, cluster: &mut Cluster, maps: &mu
         .iter()
         .all(|node| node.is_up() && !node.paused && !node.may_have_lost_votes() && node.outdated.is_empty());
     if group == GroupId(0) && ctx.swarm.members.is_some() && is_sound {
-        ctx.record(b"reset", || TraceEvent::World("RESET", group.to_string()));
+        ctx.record(b"reset", || TraceEvent::World("Group reset", group.to_string()));
         ctx.count(CoverageKind::Growth, "placement group replaced");
         if let Some(group) = cluster.memberships.get_mut(group) {
             group.is_closed = true;

@@ -318,7 +318,7 @@ impl Runtime {
         if up {
             self.maps.with_sync(ctx, cluster, node, |sync, _| sync.on_link_up(peer));
         }
-        let verb = if up { "reaches" } else { "has lost" };
+        let verb = if up { "connects to" } else { "disconnects from" };
         ctx.record(b"link", || TraceEvent::Node(id, verb, peer.to_string()));
         self.run_node(ctx, cluster, node);
     }

@@ -19,7 +19,7 @@ use crate::disk::faults::{DiskFault, FaultEffect, FaultTarget, PossibleLoss, Vot
 use crate::draw::{between, pick};
 use crate::faults::DamageSite;
 use crate::node::Node;
-use crate::trace_event::TraceEvent;
+use crate::trace_event::{FaultStage, TraceEvent};
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
 use crate::world::cluster::nodes::Nodes;
@@ -83,7 +83,9 @@ fn destroy(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot, r
     let around = around.reduce(|one, other| one.start.min(other.start)..one.end.max(other.end)).unwrap_or(0..0);
     let faults = faults.into_iter().map(|(node, fault)| (node, fault.id)).collect();
     let destroyed = DestroyedUnit { group, site, position, extent: around, faults };
-    ctx.record(b"destroy", || TraceEvent::World("FAULT", format!("{destroyed:?}")));
+    ctx.record(b"destroy", || {
+        TraceEvent::Fault(FaultStage::Injected, format!("destroy every copy of some data: {destroyed:?}"))
+    });
     bit_rot.destroys_at = None;
     bit_rot.destroyed = Some(destroyed);
     ctx.count(CoverageKind::BitRot, "seeds with a destroyed unit");
@@ -294,7 +296,7 @@ pub(crate) fn pending_work(nodes: &Nodes, bit_rot: &BitRot) -> Option<String> {
 /// Brings the bytes back. The time for the recovery begins again.
 fn restore_unit(ctx: &mut Context<'_>, cluster: &mut Cluster, bit_rot: &mut BitRot) {
     let Some(DestroyedUnit { group, faults, .. }) = bit_rot.destroyed.take() else { return };
-    ctx.record(b"revive", || TraceEvent::World("HEALED", format!("the destroyed unit of {group}")));
+    ctx.record(b"revive", || TraceEvent::Fault(FaultStage::Ended, format!("the destroyed data of {group} is back")));
     for (node, id) in faults {
         cluster.nodes[node].disk.remove_fault(id);
     }
