@@ -384,6 +384,24 @@ pub struct ClosingRecord {
     pub closed: Option<u64>,
 }
 
+/// An operation of the workload that clients play, from its first attempt to its end.
+#[derive(Clone, Debug)]
+pub struct PlayedOperation {
+    /// When it began, in microseconds.
+    pub invoked: u64,
+    /// Its result, with the time.
+    pub ended: Option<(u64, PlayedResult)>,
+}
+
+#[derive(Clone, Debug)]
+pub enum PlayedResult {
+    /// The outcome of each transfer or transaction, if it is known.
+    Written(Vec<Option<Outcome>>),
+    Created,
+    Read,
+    GivenUp,
+}
+
 /// Every request and response of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -391,6 +409,8 @@ pub struct History {
     pub has_users: bool,
     /// The initial data of the workload exists, if the clients run one.
     pub opened: bool,
+    /// The operations of that workload, in the order in which they began.
+    pub played: Vec<PlayedOperation>,
     /// By id and debit account.
     pub transfers: BTreeMap<TxnId, TransferRecord>,
     /// Transactions, by id and first account.

@@ -211,6 +211,7 @@ impl Client {
         if let Some(generator) = job.generator.and_then(|generator| self.generators.get_mut(generator)) {
             generator.on_result(&observed);
         }
+        self.record_job(now, id, &observed.answer, history);
         self.operation_ended(&observed, history);
         self.finish_operation(now);
     }

@@ -412,7 +412,7 @@ impl Client {
         if history.answer_hostile(txn, operations, outcome) && outcome == Outcome::Committed {
             hostile::follow_up(self, now, operations, done.decision.map(|decision| decision.at), history);
         }
-        self.transaction_ended(txn.id, outcome, done.replies.as_deref());
+        self.transaction_ended(now, txn, outcome, done.replies.as_deref(), history);
         Some(outcome)
     }
 
@@ -638,12 +638,14 @@ impl Client {
                 self.learn(operation, reply);
             }
             let MultiGroupRead { operations, invoked, .. } = read;
-            self.query_ended(&replies, history);
+            self.query_ended(now, &replies, history);
             history.queries.push(QueryRecord { operations, replies, invoked, completed: now });
             return self.finish_operation(now);
         }
         if read.round > 0 && (!is_quiet || read.round >= CONFIRMATIONS) {
-            if !self.stopped {
+            if self.stopped {
+                self.query_given_up(now, history);
+            } else {
                 self.transact(now, Vec::new(), read.operations, history);
             }
             return self.finish_operation(now);

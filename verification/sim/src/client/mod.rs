@@ -562,7 +562,10 @@ impl Client {
             self.restart();
         }
         let at = now + exponential(&mut self.rng, self.options.mean_pause);
-        self.wake(at.next_multiple_of(self.options.beat), Alarm::Begin);
+        let at = at.next_multiple_of(self.options.beat);
+        if self.workload.as_mut().is_none_or(|workload| workload.schedule(now, at)) {
+            self.wake(at, Alarm::Begin);
+        }
     }
 
     /// Restarts the client's process: it only knows the ids that it has used.

@@ -6,6 +6,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::rng::Rng;
 
+use super::describe::{self, Subject};
 use super::topology::TopologyChanges;
 use super::{NodeSelector, Script, ScriptStep, Trigger, Verb};
 use crate::clock::Drift;
@@ -30,8 +31,12 @@ pub struct DirectorView<'a> {
 /// A step of a script that is due now, with its targets chosen.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DueStep {
+    pub verb: Verb,
+    /// The fault in plain words.
     pub text: String,
-    /// Duration in microseconds.
+    /// Its targets; none if it concerns the whole cluster, or the first node that reaches a point.
+    pub nodes: Vec<NodeId>,
+    /// Duration in microseconds; zero if the verb has none.
     pub length: u64,
     /// The actions, in the order in which they must be carried out.
     pub actions: Vec<FaultAction>,
@@ -132,23 +137,37 @@ impl Director {
         let targets = self.select_nodes(&step.selector, verb, view)?;
         if verb.changes_topology() {
             let (text, action) = self.topology.act(verb, &step.selector, &targets, &self.nodes, view, &mut self.rng)?;
-            return Some(DueStep { text: format!("{} {text}", verb.word()), length: 0, actions: vec![action] });
+            return Some(DueStep { verb, text, nodes: Vec::new(), length: 0, actions: vec![action] });
         }
-        let names: Vec<String> = targets.iter().map(NodeId::to_string).collect();
         let point = match step.on {
-            Some(Trigger::Point(point)) => format!(", {}", point.name()),
-            _ => String::new(),
+            Some(Trigger::Point(point)) => Some(point),
+            _ => None,
         };
         // If any node may reach the point first, no target is chosen.
-        let is_any_node = !point.is_empty() && step.selector == NodeSelector::Any;
-        let names = match targets.len() {
-            _ if is_any_node => "whoever comes first".to_owned(),
-            all if all == self.nodes.len() => "all".to_owned(),
-            _ => names.join(", "),
+        let is_any_node = point.is_some() && step.selector == NodeSelector::Any;
+        let text = match point {
+            Some(point) => describe::fault_at(verb, step, targets.first().copied().filter(|_| !is_any_node), point),
+            None => describe::fault(verb, step, &self.subject(&step.selector, &targets, view)),
         };
-        let text = format!("{} {names}{point}", verb.word());
         let actions = self.actions(step, verb, &targets, is_any_node);
-        Some(DueStep { text, length: if verb == Verb::Rot { 0 } else { step.length }, actions })
+        let is_general = is_any_node || step.selector == NodeSelector::All || verb == Verb::SetClocks;
+        let nodes = if is_general { Vec::new() } else { targets };
+        Some(DueStep { verb, text, nodes, length: if verb.has_length() { step.length } else { 0 }, actions })
+    }
+
+    fn subject(&self, selector: &NodeSelector, targets: &[NodeId], view: &DirectorView<'_>) -> Subject {
+        let names = describe::list(targets);
+        let is_plural = targets.len() > 1;
+        let name = match selector {
+            NodeSelector::Leader(_) => {
+                let led = view.leaders.iter().filter(|(_, leader)| targets.contains(leader));
+                let groups: Vec<GroupId> = led.map(|(group, _)| *group).collect();
+                format!("{names} (leader of {})", describe::list(&groups))
+            }
+            _ if is_plural && targets == self.nodes => "all nodes".to_owned(),
+            _ => names,
+        };
+        Subject { name, is_plural }
     }
 
     /// The current targets; nothing if there are none.

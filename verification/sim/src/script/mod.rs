@@ -5,10 +5,12 @@
 //! [`FaultAction`]s: the simulated [`world`](crate::world) carries them out on simulated nodes, `drachma chaos` on
 //! processes. Everything that a script leaves open is drawn from a seed.
 
+mod describe;
 mod director;
 mod setup;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod topology;
 mod verb;
 
@@ -23,6 +25,7 @@ pub use drachma_workload::spec::WorkloadName as Workload;
 
 pub use director::{Director, DirectorView, DueStep, USUAL_STEP};
 pub use setup::{shape, swarm};
+pub use timeline::{NodeSpan, NodeState, Timeline};
 pub use verb::Verb;
 
 #[cfg(doc)]

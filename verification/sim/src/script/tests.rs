@@ -63,10 +63,10 @@ fn a_step_is_due_at_its_time_and_again_if_it_says_so() {
     let once = ScriptStep { at: 50, ..step(Verb::Kill, NodeSelector::Nodes(vec![NodeId(3)])) };
     let again = ScriptStep { every: Some(100), ..step(Verb::Pause, NodeSelector::Leader(Some(GroupId(1)))) };
     let mut director = director(vec![once, again]);
-    assert_eq!(due(&mut director, 0, 2, 0), ["pause n2"]);
+    assert_eq!(due(&mut director, 0, 2, 0), ["pause n2 (leader of g1)"]);
     assert_eq!(due(&mut director, 60, 2, 0), ["kill n3"]);
     assert_eq!(due(&mut director, 99, 2, 0), [""; 0]);
-    assert_eq!(due(&mut director, 100, 1, 0), ["pause n1"]);
+    assert_eq!(due(&mut director, 100, 1, 0), ["pause n1 (leader of g1)"]);
 }
 
 #[test]
@@ -82,10 +82,10 @@ fn a_step_waits_for_its_trigger() {
         ..step(Verb::Move, NodeSelector::Group(GroupId(2)))
     };
     let mut director = director(vec![elected, commits]);
-    assert_eq!(due(&mut director, 0, 2, 9), ["kill n2"]);
-    assert_eq!(due(&mut director, 10, 2, 10), ["move n4, n5, n6"]);
-    assert_eq!(due(&mut director, 20, 3, 19), ["kill n3"]);
-    assert_eq!(due(&mut director, 30, 3, 20), ["move n4, n5, n6"]);
+    assert_eq!(due(&mut director, 0, 2, 9), ["kill n2 (leader of g1)"]);
+    assert_eq!(due(&mut director, 10, 2, 10), ["transfer leadership in the groups of n4, n5 and n6"]);
+    assert_eq!(due(&mut director, 20, 3, 19), ["kill n3 (leader of g1)"]);
+    assert_eq!(due(&mut director, 30, 3, 20), ["transfer leadership in the groups of n4, n5 and n6"]);
 }
 
 #[test]
@@ -98,6 +98,8 @@ fn the_first_node_at_a_point_is_chosen_unless_one_is_named() {
         0,
         &DirectorView { groups: &facts(), leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 },
     );
+    let texts: Vec<&str> = due_steps.iter().map(|due_step| due_step.text.as_str()).collect();
+    assert_eq!(texts, ["kill the first node that sends a prepare", "kill n4 when it sends a prepare"]);
     let acts: Vec<FaultAction> = due_steps.into_iter().flat_map(|due_step| due_step.actions).collect();
     let expected = [None, Some(NodeId(4))].map(|node| FaultAction::CrashAt(node, point, 0, Crash::Kill, 100));
     assert_eq!(acts, expected);
@@ -126,7 +128,7 @@ fn a_membership_change_waits_for_the_previous_one_and_a_removal_triggers_a_step(
         let view = DirectorView { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
         director.due(now, &view).into_iter().map(|due_step| due_step.text).collect()
     };
-    assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
+    assert_eq!(due(0, &groups), ["replace n2 with n5 in g1"]);
     assert_eq!(due(5, &groups), [""; 0], "the order is on its way");
     groups[0].version = ReplicaId(4);
     groups[0].joining = vec![NodeId(5)];
@@ -134,6 +136,34 @@ fn a_membership_change_waits_for_the_previous_one_and_a_removal_triggers_a_step(
     groups[0].voters[1] = NodeId(5);
     groups[0].joining = Vec::new();
     groups[0].retired = vec![NodeId(2)];
-    assert_eq!(due(20, &groups), ["kill all"]);
+    assert_eq!(due(20, &groups), ["kill all nodes"]);
     assert_eq!(due(30, &groups), [""; 0]);
+}
+
+#[test]
+fn a_fault_is_described_with_its_figures() {
+    let one = ScriptStep { share: 50, ..step(Verb::Lose, NodeSelector::Nodes(vec![NodeId(2)])) };
+    let all = ScriptStep { by: 1_500, ..step(Verb::Delay, NodeSelector::All) };
+    let expected = ["n2 drops 5 % of its messages", "all nodes delay their messages by about 1.5 ms"];
+    assert_eq!(due(&mut director(vec![one, all]), 0, 1, 0), expected);
+}
+
+#[test]
+fn the_timeline_has_no_leader_that_is_down_or_paused() {
+    let [n1, n2] = [1, 2].map(NodeId);
+    let mut timeline = Timeline::default();
+    let mut observe = |now, running: &[NodeId], paused: &[NodeId], leader| {
+        let view = DirectorView { groups: &[], leaders: &BTreeMap::new(), running, paused, committed: 0 };
+        timeline.observe(now, &[n1, n2], &view, &[(GroupId(1), leader)]);
+    };
+    observe(0, &[n1, n2], &[], n1);
+    observe(10, &[n2], &[], n1);
+    observe(20, &[n2], &[], n2);
+    observe(30, &[n1], &[n2], n2);
+    observe(40, &[n1], &[n2], n2);
+    let spans: Vec<_> = timeline.spans().iter().map(|span| (span.node, span.state, span.from..span.to)).collect();
+    let leads = NodeState::Leads(GroupId(1));
+    let expected =
+        [(n1, leads, 0..10), (n1, NodeState::Down, 10..30), (n2, leads, 20..30), (n2, NodeState::Paused, 30..40)];
+    assert_eq!(spans, expected);
 }

@@ -10,6 +10,7 @@ use drachma_protocol::model::REPLICAS_LIMIT;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::rng::Rng;
 
+use super::describe::list;
 use super::{DirectorView, NodeSelector, Verb};
 use crate::draw::{pick, shuffle};
 use crate::faults::FaultAction;
@@ -62,13 +63,13 @@ impl TopologyChanges {
                 let founders = nodes.get(..VOTERS)?.to_vec();
                 self.last_group = GroupId(self.last_group.0.checked_add(1).filter(|id| GroupId(*id) != GroupId::NONE)?);
                 self.added.push(self.last_group);
-                let text = format!("{} on {}", self.last_group, format_nodes(&founders));
+                let text = format!("add group {} on {}", self.last_group, list(&founders));
                 Some((text, FaultAction::AddGroup(GroupFact::bootstrap(self.last_group, founders, Vec::new()))))
             }
             Verb::RemoveGroup if self.removed.is_some_and(is_open) => None,
             Verb::RemoveGroup => {
                 self.removed = Some(self.added.pop_if(|group| is_open(*group))?);
-                self.removed.map(|group| (group.to_string(), FaultAction::RemoveGroup(group)))
+                self.removed.map(|group| (format!("remove group {group}"), FaultAction::RemoveGroup(group)))
             }
             _ => {
                 let is_selected = |fact: &&GroupFact| match selector {
@@ -113,12 +114,11 @@ fn membership_change(
     voters.sort_by_key(|node| !targets.contains(node));
     let remove = voters[..remove].to_vec();
     let add = candidates.get(..add)?.to_vec();
-    let parts = [("out", &remove), ("in", &add)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
-    let parts: Vec<String> = parts.map(|(word, nodes)| format!("{} {word}", format_nodes(nodes))).collect();
+    let text = match verb {
+        Verb::Grow => format!("add {} to {}", list(&add), fact.group),
+        Verb::Shrink => format!("remove {} from {}", list(&remove), fact.group),
+        _ => format!("replace {} with {} in {}", list(&remove), list(&add), fact.group),
+    };
     let call = MembersCall { after: fact.version, add, remove, even: size.is_multiple_of(2), ..MembersCall::default() };
-    Some((format!("{}: {}", fact.group, parts.join("; ")), FaultAction::ChangeMembers(fact.group, call)))
-}
-
-fn format_nodes(nodes: &[NodeId]) -> String {
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+    Some((text, FaultAction::ChangeMembers(fact.group, call)))
 }

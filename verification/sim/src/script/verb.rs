@@ -86,7 +86,7 @@ pub enum Verb {
 /// in the simulator.
 struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
-const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");
+const NO_CLOCK: Option<&str> = Some("real processes share the system clock");
 
 const ENTRIES: [Entry; 39] = [
     Entry(Verb::Lose, "lose", &[1], None),
@@ -108,19 +108,14 @@ const ENTRIES: [Entry; 39] = [
     Entry(Verb::Pause, "pause", &[14], None),
     Entry(Verb::Resume, "resume", &[14], None),
     Entry(Verb::Slow, "slow", &[15], None),
-    Entry(
-        Verb::PowerLoss,
-        "power-loss",
-        &[19],
-        Some("a killed process leaves its writes to the system, which has them"),
-    ),
+    Entry(Verb::PowerLoss, "power-loss", &[19], Some("the writes of a killed process survive in the page cache")),
     Entry(Verb::Flip, "flip", &[21], None),
     Entry(Verb::Rot, "rot", &[21], None),
     Entry(Verb::Misplace, "misplace", &[22], None),
     Entry(Verb::Truncate, "truncate", &[20], None),
-    Entry(Verb::Misread, "misread", &[21], Some("what the system reads right cannot be made wrong for one process")),
+    Entry(Verb::Misread, "misread", &[21], Some("a real disk cannot be made to misread")),
     Entry(Verb::Fill, "fill", &[23], None),
-    Entry(Verb::FailSync, "fail-sync", &[23], Some("no file system fails a sync on demand")),
+    Entry(Verb::FailSync, "fail-sync", &[23], Some("a real file system cannot be made to fail a sync")),
     Entry(Verb::Wipe, "wipe", &[24, 26], None),
     Entry(Verb::Move, "move", &[26], None),
     Entry(Verb::MoveShard, "move-shard", &[26], None),
@@ -168,6 +163,21 @@ impl Verb {
     /// Whether it changes members or groups.
     pub fn changes_topology(self) -> bool {
         matches!(self, Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup)
+    }
+
+    /// Whether it affects running nodes for the step's whole length. The others stop a node, or are over at once.
+    pub fn is_lasting(self) -> bool {
+        use Verb::*;
+        let is_unreliable = matches!(self, Lose | Duplicate | Delay | Corrupt | Break | Clog | Swizzle);
+        let is_cut = matches!(self, Partition | Mute | Deafen | Bridge | CutClients | LoseRequests | LoseAnswers);
+        is_unreliable || is_cut || self == Slow
+    }
+
+    /// Whether the step's length applies to it.
+    pub fn has_length(self) -> bool {
+        use Verb::*;
+        let is_instant = matches!(self, Restart | Resume | Rot | Move | MoveShard | JumpClock | DriftClock | SetClocks);
+        !is_instant && !self.changes_topology()
     }
 
     /// Whether it can be triggered by a point of a node's work.

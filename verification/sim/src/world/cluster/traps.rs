@@ -28,6 +28,8 @@ pub(crate) struct Traps {
     pub(crate) armed: Option<Trap>,
     /// The crashes that follow once the trap has fired.
     pub(crate) crash_loop: Vec<LoopCrash>,
+    /// The trap that has fired last, with the time.
+    pub(crate) fired: Option<(u64, Trap)>,
 }
 
 impl Traps {

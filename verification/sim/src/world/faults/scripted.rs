@@ -1,11 +1,15 @@
 //! Runs a fault script on a simulated cluster: the script's director sees the state of the world, and the world carries
 //! out its actions.
 
-use drachma_protocol::ids::NodeId;
+use std::ops::ControlFlow;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::LeaderPhase;
 use drachma_protocol::placement::cluster::GroupFact;
 
-use crate::script::{Director, DirectorView};
-use crate::trace_event::TraceEvent;
+use crate::history::History;
+use crate::script::{Director, DirectorView, Timeline, Verb};
+use crate::trace_event::{FaultStage, TraceEvent};
 use crate::world::cluster::Cluster;
 use crate::world::cluster::memberships::Membership;
 use crate::world::context::Context;
@@ -21,7 +25,9 @@ const POLL_EVERY: u64 = 5_000;
 pub struct InjectedFault {
     pub at: u64,
     pub length: u64,
+    pub verb: Verb,
     pub text: String,
+    pub nodes: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -29,23 +35,31 @@ pub struct ScriptLog {
     pub done: Vec<InjectedFault>,
     /// The steps that were never due, counted from 1.
     pub missed: Vec<usize>,
+    pub timeline: Timeline,
+    /// The time and the description of each crash or pause at a point in the protocol, which comes after its step.
+    pub triggered: Vec<(u64, String)>,
 }
+
+/// Follows a run while its faults last. It gets the time in microseconds, the history and the faults so far, and may
+/// end the run, which then has no verdict.
+pub type ScriptObserver = Box<dyn FnMut(u64, &History, &[InjectedFault]) -> ControlFlow<()>>;
 
 pub(crate) struct ScriptRunner {
     director: Director,
-    done: Vec<InjectedFault>,
+    observer: ScriptObserver,
+    log: ScriptLog,
 }
 
 impl World<'_> {
     /// Runs to the end with a script instead of drawn faults.
-    pub fn run_script(mut self, director: Director) -> (RunOutcome, ScriptLog) {
-        self.script = Some(ScriptRunner { director, done: Vec::new() });
+    pub fn run_script(mut self, director: Director, observer: ScriptObserver) -> (RunOutcome, ScriptLog) {
+        self.script = Some(ScriptRunner { director, observer, log: ScriptLog::default() });
         self.ctx.is_scripted = true;
         self.ctx.schedule_at(0, Event::PollScript);
         self.run_catching_panics();
         let scripted = self.script.take();
         let performed =
-            scripted.map(|ScriptRunner { director, done, .. }| ScriptLog { done, missed: director.missed() });
+            scripted.map(|ScriptRunner { director, log, .. }| ScriptLog { missed: director.missed(), ..log });
         (self.outcome(), performed.unwrap_or_default())
     }
 }
@@ -53,6 +67,10 @@ impl World<'_> {
 impl ScriptRunner {
     /// Shows the director the cluster and the number of commits so far, and injects the faults that are due.
     pub(crate) fn poll(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, committed: u64) {
+        if let Some((at, trap)) = cluster.traps.fired.take() {
+            let fate = if trap.crash.is_some() { "killed" } else { "paused" };
+            self.log.triggered.push((at, format!("{} was {fate}", cluster.nodes[trap.node].id)));
+        }
         if ctx.healed {
             return;
         }
@@ -65,13 +83,33 @@ impl ScriptRunner {
         let view =
             DirectorView { groups: &groups, leaders: &cluster.leaders, running: &running, paused: &paused, committed };
 
+        let nodes: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
+        self.log.timeline.observe(ctx.now, &nodes, &view, &serving_leaders(cluster));
+        if (self.observer)(ctx.now, &ctx.history, &self.log.done).is_break() {
+            ctx.max_events = 0;
+            return;
+        }
+
         let cues = self.director.due(ctx.now, &view);
         for cue in cues {
-            self.done.push(InjectedFault { at: ctx.now, length: cue.length, text: cue.text.clone() });
-            ctx.record(b"cue", || TraceEvent::World("SCRIPT", cue.text.clone()));
+            let text = cue.text.clone();
+            self.log.done.push(InjectedFault {
+                at: ctx.now,
+                length: cue.length,
+                verb: cue.verb,
+                text,
+                nodes: cue.nodes,
+            });
+            ctx.record(b"cue", || TraceEvent::Fault(FaultStage::of(&cue.actions), cue.text.clone()));
             for action in cue.actions {
                 super::inject(ctx, cluster, runtime, action);
             }
         }
     }
+}
+
+fn serving_leaders(cluster: &Cluster) -> Vec<(GroupId, NodeId)> {
+    let roles = cluster.nodes.iter().flat_map(|node| &node.role_slots);
+    let serving = roles.filter(|slot| slot.role.status().is_some_and(|status| status.phase == LeaderPhase::Serving));
+    serving.map(|slot| (slot.address.group, slot.address.node)).collect()
 }
