@@ -2,8 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Runs lines of bash, in which `drachma` is the program under test. They find `cat`, whatever the test's PATH is.
 fn bash(directory: &Path, lines: &str) -> Output {
@@ -45,6 +48,56 @@ fn the_suggested_script_passes_on_real_processes_outside_the_repository() {
     assert!(output.status.success(), "{}{report}", String::from_utf8_lossy(&output.stderr));
     for part in ["9 replicas agree, money is conserved", "all faults were injected, 1 in total", "\nPASS: "] {
         assert!(report.contains(part), "{report}");
+    }
+}
+
+/// A script on one node, which is paused as soon as a write has committed.
+fn write_stalling_script(directory: &Path) {
+    let cluster = "node = [{ id = 'n1' }]\ngroup = [{ id = 'g1', nodes = ['n1'] }]\n\
+                   data_set = { accounts = 100, initial_balance = 100 }";
+    std::fs::write(directory.join("c.toml"), cluster).unwrap();
+    let script = "proves = 'p'\nlength = '1h'\nstep = [{ do = 'pause', on = 'after 1 commits' }]";
+    std::fs::write(directory.join("s.toml"), script).unwrap();
+}
+
+#[test]
+fn chaos_refuses_an_unwritable_report_before_the_run_and_prints_one_that_fails_later() {
+    let scratch = tempfile::tempdir().unwrap();
+    write_stalling_script(scratch.path());
+    for option in ["--html", "--history"] {
+        let output = bash(scratch.path(), &format!("drachma chaos run s.toml --config c.toml {option} missing/r"));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.starts_with("error: cannot write missing/r"), "{error}");
+    }
+    if cfg!(target_os = "linux") {
+        let line = "drachma chaos run s.toml --config c.toml --sim --for 1s --trace t.txt --html /dev/full";
+        let output = bash(scratch.path(), line);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("cannot write /dev/full"), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("latency: p50"), "{output:?}");
+    }
+}
+
+#[test]
+fn an_interrupted_chaos_run_keeps_its_measurements() {
+    // No node starts from a build with planted bugs.
+    let environments: &[&[&str]] = if cfg!(feature = "planted") { &[&["--sim"]] } else { &[&["--sim"], &[]] };
+    for environment in environments {
+        let scratch = tempfile::tempdir().unwrap();
+        write_stalling_script(scratch.path());
+        let mut command = Command::new(env!("CARGO_BIN_EXE_drachma-verification"));
+        command.args("chaos run s.toml --config c.toml --html r.html --output json".split(' ')).args(*environment);
+        let mut run = command.current_dir(&scratch).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut progress = BufReader::new(run.stderr.take().unwrap());
+        assert!(progress.by_ref().lines().any(|line| line.unwrap().contains("pause n1")));
+        kill_process(Pid::from_child(&run), Signal::INT).unwrap();
+        let output = run.wait_with_output().unwrap();
+
+        assert_eq!(output.status.code(), Some(130), "{environment:?}");
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(report["interrupted"] == true && report["verdict"] == "undecided", "{report}");
+        assert!(report["committed"].as_u64() >= Some(1), "{report}");
+        let page = std::fs::read_to_string(scratch.path().join("r.html")).unwrap();
+        assert!(page.contains(r#""interrupted":true"#));
     }
 }
 
@@ -136,13 +189,31 @@ fn a_model_passes_only_if_its_search_has_seen_enough() {
 }
 
 #[test]
-fn a_shortened_page_and_its_remark_agree_on_how_much_was_kept() {
+fn a_trace_that_exceeds_its_limit_says_so() {
     let scratch = tempfile::tempdir().unwrap();
     let short_run = "drachma sim --seed 1 --with size=small,groups=1,clients=1,safety=100ms";
-    let output = bash(scratch.path(), &format!("{short_run} --trace t.html --trace-limit 16KiB"));
-    let remark = String::from_utf8_lossy(&output.stderr);
-    let (_, rest) = remark.split_once("the last ").unwrap_or_else(|| panic!("{output:?}"));
-    let (kept, _) = rest.split_once(" kept").unwrap();
-    let page = std::fs::read_to_string(scratch.path().join("t.html")).unwrap();
-    assert!(kept != "0" && page.contains(&format!("the last {kept} are here")), "{remark}");
+    for file in ["t.html", "t.txt"] {
+        let output = bash(scratch.path(), &format!("{short_run} --trace {file} --trace-limit 16KiB"));
+        let remark = String::from_utf8_lossy(&output.stderr);
+        assert!(remark.contains(&format!("Wrote the trace to {file}, without ")), "{output:?}");
+        assert!(scratch.path().join(file).exists());
+    }
+}
+
+#[test]
+fn a_trace_that_cannot_be_written_is_refused_before_the_run() {
+    let scratch = tempfile::tempdir().unwrap();
+    std::fs::write(scratch.path().join("s.toml"), "proves = 'p'\nlength = '1h'").unwrap();
+    std::fs::create_dir(scratch.path().join("taken.trace.html")).unwrap();
+    for (options, part) in [
+        ("--sim --trace missing/t.html", "cannot write missing/t.html"),
+        ("--sim --html taken.html", "cannot write taken.trace.html"),
+        ("--sim --html r.html --trace ./r.html", "name the same file"),
+        ("--sim --trace-limit 1MiB", "--trace-limit needs a trace"),
+        ("--trace t.html", "--sim"),
+    ] {
+        let output = bash(scratch.path(), &format!("drachma chaos run s.toml {options}"));
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && error.contains(part), "{options}: {output:?}");
+    }
 }

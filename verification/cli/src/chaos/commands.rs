@@ -64,12 +64,18 @@ impl Backup {
         let followed = if has_exited_cleanly {
             Ok(())
         } else {
-            Err(format!("it has failed: {}", std::fs::read_to_string(&self.log).unwrap_or_default().trim()))
+            Err(format!(
+                "the continuous backup failed: {}",
+                std::fs::read_to_string(&self.log).unwrap_or_default().trim()
+            ))
         };
         let verified = followed
             .and_then(|()| run(command(local, &["backup"]).arg(&self.directory)))
             .and_then(|()| run(command(local, &["backup", "verify"]).arg(&self.directory)));
-        Verdict::of("backup", verified.map(|()| "it has followed throughout, and verifies".to_owned()))
+        Verdict::of(
+            "backup",
+            verified.map(|()| "the continuous backup ran throughout, and passes `backup verify`".to_owned()),
+        )
     }
 }
 

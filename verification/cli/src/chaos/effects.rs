@@ -61,7 +61,7 @@ impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             FaultEvidence::KilledAt(point) | FaultEvidence::PausedAt(point) => write!(f, "no node reached `{point}`"),
-            FaultEvidence::LinksFaulty => f.write_str("no node confirmed a fault of its links"),
+            FaultEvidence::LinksFaulty => f.write_str("no node confirmed a network fault"),
             FaultEvidence::DiskDamaged => f.write_str("no disk was damaged"),
             FaultEvidence::DiskFailed => f.write_str("no disk failed"),
             FaultEvidence::LeaderMoved => f.write_str("no leadership was transferred"),
@@ -83,7 +83,7 @@ pub(super) fn check(
     let mut problems = Vec::new();
     let mut is_every_attempt_certain = true;
     if script.steps.iter().flat_map(|step| &step.verbs).all(|verb| *verb == Verb::Resume) {
-        problems.push("it injects no fault; add a [[step]]".to_owned());
+        problems.push("the script injects no fault; add a [[step]]".to_owned());
     }
     for (number, step) in (1..).zip(&script.steps) {
         let effects: BTreeSet<Option<FaultEvidence>> =

@@ -6,6 +6,7 @@ use drachma_admin::count;
 use drachma_sim::verify;
 use drachma_sim::verify::clients::ClientHistory;
 
+use super::interrupt;
 use super::report::{CheckStatus, Verdict};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -14,10 +15,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn check(recorded: &ClientHistory) -> Verdict {
     let started_at = Instant::now();
     let verify::HistorySize { operations, keys, accounts } = recorded.size();
-    let (state, text) = match recorded.check(&|| started_at.elapsed() > TIMEOUT) {
+    let (state, text) = match recorded.check(&|| started_at.elapsed() > TIMEOUT || interrupt::is_requested()) {
         verify::Verdict::Good => {
             let verb = if operations == 1 { "is" } else { "are" };
-            let subjects = format!("{} and {}", count(keys, "key"), count(accounts, "account"));
+            let subjects = match (keys, accounts) {
+                (0, _) => count(accounts, "account"),
+                (_, 0) => count(keys, "key"),
+                _ => format!("{} and {}", count(keys, "key"), count(accounts, "account")),
+            };
             (CheckStatus::Pass, format!("{} on {subjects} {verb} linearizable", count(operations, "operation")))
         }
         verify::Verdict::Undecided { keys } => (

@@ -1,6 +1,6 @@
 //! The clients of a run on real processes. They send operations at a fixed rate and record every response.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,12 @@ use drachma_protocol::rng::Rng;
 use drachma_sim::script::Script;
 use drachma_workload::Observation;
 use drachma_workload::spec::{ClientWorkload, FinalData, WorkloadSpec};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use super::report::{Sample, SampleOutcome};
-use drachma_bench::driver::{CompletedOperation, OutcomeCounts, WorkloadDriver, WorkloadError};
+use super::measurements::Measurements;
+use drachma_bench::driver::{CompletedOperation, OperationKind, WorkloadDriver, WorkloadError};
 
 /// Deadline of every second client; the others wait until each operation is final.
 const SHORT_DEADLINE: Duration = Duration::from_millis(500);
@@ -25,15 +26,14 @@ pub(super) struct LoadState {
     driver: WorkloadDriver,
     began: Instant,
     stop: AtomicBool,
-    /// The number of `committed` responses.
-    committed: AtomicU64,
+    /// Tells the clients to stop waiting for their responses.
+    abandon: watch::Sender<bool>,
     observations: Mutex<Observations>,
 }
 
 #[derive(Default)]
 pub(super) struct Observations {
-    /// Every operation that has ended.
-    pub(super) samples: Vec<Sample>,
+    pub(super) measurements: Measurements,
     /// Every transfer, with its outcome if known.
     pub(super) transfers: Vec<(Transfer, Option<Outcome>)>,
     pub(super) violations: Vec<WorkloadError>,
@@ -60,9 +60,9 @@ impl Load {
         let driver = WorkloadDriver::new(spec, client);
         driver.set_up(&client.recorded(recorder), rng).await?;
         let stop = AtomicBool::new(false);
-        let committed = AtomicU64::new(0);
+        let abandon = watch::Sender::new(false);
         let observations = Mutex::default();
-        let shared = Arc::new(LoadState { driver, began: Instant::now(), stop, committed, observations });
+        let shared = Arc::new(LoadState { driver, began: Instant::now(), stop, abandon, observations });
         let interval = Duration::from_secs(1) * script.clients / u32::try_from(script.rate).unwrap_or(u32::MAX).max(1);
         let mut clients = JoinSet::new();
         for number in 0..script.clients {
@@ -77,20 +77,7 @@ impl Load {
 
     /// The number of `committed` responses to clients.
     pub(super) fn committed(&self) -> u64 {
-        self.shared.committed.load(Ordering::Relaxed)
-    }
-
-    /// The recent results of the clients, as text.
-    pub(super) fn status_line(&self, now: Duration, window: Duration) -> String {
-        let observations = self.observations();
-        let recent = observations.samples.iter().rev().take_while(|sample| sample.at + window > now);
-        let mut latencies: Vec<Duration> =
-            recent.filter(|sample| sample.end != SampleOutcome::Unknown).map(|sample| sample.latency).collect();
-        latencies.sort_unstable();
-        let median = latencies
-            .get(latencies.len() / 2)
-            .map_or_else(|| "-".to_owned(), |time| format!("{:.1} ms", time.as_secs_f64() * 1e3));
-        format!("{:.0} responses/s, p50 {median}", latencies.len() as f64 / window.as_secs_f64())
+        self.observations().measurements.counts.committed
     }
 
     /// The time when the clients started.
@@ -110,6 +97,14 @@ impl Load {
         self.clients.len()
     }
 
+    /// Ends the clients at once. Operations without a response count with the time that they have waited.
+    pub(super) async fn into_measurements(mut self) -> Measurements {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.shared.abandon.send_replace(true);
+        while self.clients.join_next().await.is_some() {}
+        std::mem::take(&mut self.observations().measurements)
+    }
+
     /// Checks the invariant of the workload after all writes have ended.
     pub(super) async fn check_end(&self, client: &Client) -> Result<(), WorkloadError> {
         if let Some(violation) = self.observations().violations.first() {
@@ -127,10 +122,10 @@ impl LoadState {
     }
 
     fn record(&self, operation: CompletedOperation) {
-        let end = outcome_of(&operation.counts);
-        self.committed.fetch_add(u64::from(end == SampleOutcome::Committed), Ordering::Relaxed);
         let mut observations = self.observations();
-        observations.samples.push(Sample { at: self.began.elapsed(), latency: operation.latency, end });
+        if operation.kind != OperationKind::Setup || operation.counts.failed() > 0 {
+            observations.measurements.record(self.began.elapsed(), operation.latency, &operation.counts);
+        }
         observations.violations.extend(operation.violation);
         let transfers = operation.observed.iter().flat_map(Observation::transfers);
         observations.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
@@ -146,6 +141,7 @@ struct LoadClient {
 
 impl LoadClient {
     async fn run(mut self, interval: Duration, start_delay: Duration) {
+        let mut abandon = self.shared.abandon.subscribe();
         let mut next = tokio::time::Instant::now() + start_delay;
         while !self.shared.stop.load(Ordering::Relaxed) {
             // In short steps, so that an idle client can be stopped quickly.
@@ -155,21 +151,13 @@ impl LoadClient {
                 continue;
             }
             sleep_until(next).await;
-            match self.shared.driver.next(&mut self.workload, &self.client, self.deadline).await {
+            let abandoned = async { drop(abandon.wait_for(|is_abandoned| *is_abandoned).await) };
+            match self.shared.driver.next_until(&mut self.workload, &self.client, self.deadline, abandoned).await {
                 None => sleep(PAUSE).await,
                 Some(done) => self.shared.record(done),
             }
             // A delayed client does not catch up.
             next = (next + interval).max(tokio::time::Instant::now());
         }
-    }
-}
-
-fn outcome_of(counts: &OutcomeCounts) -> SampleOutcome {
-    match *counts {
-        OutcomeCounts { unknown: 1.., .. } => SampleOutcome::Unknown,
-        OutcomeCounts { committed: 1.., .. } => SampleOutcome::Committed,
-        OutcomeCounts { rejected: 1.., .. } => SampleOutcome::Rejected,
-        _ => SampleOutcome::Read,
     }
 }

@@ -7,14 +7,16 @@
 //! of [`load`] run a workload and those of [`shop`] and [`controls`] use HTTP. Afterwards [`post_run_checks`] moves
 //! shards, restores a backup and recovers the cluster. [`simulated`] runs a script in the simulator.
 //!
-//! Both produce a [`report`], which [`page`] renders as HTML.
+//! Both produce [`measurements`] and a [`report`], which [`page`] renders as HTML.
 
 mod commands;
 mod controls;
 mod effects;
+mod interrupt;
 mod leaders;
 mod linearizability;
 mod load;
+mod measurements;
 mod nodes;
 mod page;
 mod post_run_checks;
@@ -24,6 +26,7 @@ mod report;
 mod shop;
 mod simulated;
 mod topology;
+mod trace;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,6 +40,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_sim::script::{FOREVER, Script, Verb};
 use drachma_workload::spec::WorkloadSpec;
 
+use crate::trace_file;
 use drachma::cli::exit::{Failure, Outcome};
 use drachma::cli::globals::Globals;
 use drachma::cli::output::{self, Format};
@@ -59,29 +63,37 @@ pub(crate) enum ChaosCommand {
 /// `drachma chaos run`.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Starts a cluster for this run alone: processes on this machine, on free ports, with temporary data \
-                  directories, from the built-in configuration or that of --config.\nExit status: 0 all checks passed; \
-                  1 a check failed; 3 undecided; 2 the script cannot be used; 130 interrupted."
+    after_help = "Starts a throwaway cluster on this machine, with free ports and temporary data directories. It has 9 \
+                  nodes in 3 groups, unless you pass --config. Ctrl-C stops the run and reports what it has \
+                  measured.\nExit status: 0 all checks passed; 1 a check failed; 2 invalid script or options; 3 \
+                  undecided; 130 interrupted."
 )]
 pub(crate) struct ChaosArgs {
-    /// The script
+    /// The fault script, in TOML
     pub file: PathBuf,
-    /// Run it in the simulator
+    /// Run on a simulated cluster instead of real processes
     #[arg(long)]
     pub sim: bool,
-    /// Seed of all random choices [default: a random one, which is printed]
+    /// Seed for all random choices [default: random; the report shows it]
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
     /// Duration of load and faults, such as `10m` [default: from the script]
     #[arg(long = "for", value_name = "DURATION", value_parser = units::parse)]
     pub length: Option<Duration>,
-    /// Write the report to this file, as a web page
+    /// Write an HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Write the trace to this file: as a web page if its name ends in `.html`, otherwise as text [default: with
+    /// `--sim --html NAME.html`, `NAME.trace.html`]
+    #[arg(long, value_name = "FILE", requires = "sim")]
+    pub trace: Option<PathBuf>,
+    #[arg(long, value_name = "SIZE", requires = "sim", value_parser = trace_file::parse_size)]
+    #[arg(help = trace_file::LIMIT_HELP)]
+    pub trace_limit: Option<usize>,
     /// Record all requests and responses in this file, for `drachma sim verify`
     #[arg(long, value_name = "FILE", conflicts_with = "sim")]
     pub history: Option<PathBuf>,
-    /// Switch TLS on, and add clients that race payments, holds, refunds, cancels, freezes and closings over HTTP
+    /// Enable TLS, and add clients that race payments, holds, refunds, cancels, freezes and closings over HTTP
     #[arg(long, conflicts_with = "sim")]
     pub http: bool,
 }
@@ -160,18 +172,40 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     }
 
     let random = || drachma::id::random().map(|random| u64::from(random as u32));
-    let seed = args.seed.map_or_else(random, Ok).map_err(|error| Failure::failed(format!("no seed: {error}")))?;
+    let seed = args
+        .seed
+        .map_or_else(random, Ok)
+        .map_err(|error| Failure::failed(format!("cannot draw a random seed: {error}")))?;
     let length = args.length.map_or_else(String::new, |length| format!(" --for {}", units::show(length)));
     let config = globals.config.as_ref().map_or_else(String::new, |path| format!(" --config {}", path.display()));
     let overrides = length + &config + if args.http { " --http" } else { "" };
     let plan = ChaosPlan { file, overrides, script, settings, seed, history: args.history.clone(), http: args.http };
 
-    let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
-    if let Some(path) = &args.html {
-        let written = std::fs::write(path, page::render(&report));
-        written.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+    for path in args.html.iter().chain(&args.history) {
+        output::check_writable(path)?;
     }
-    print(&report, globals.output)?;
+    interrupt::listen()?;
+    if let Some(file) = trace::file(args)? {
+        let (mut report, run) = simulated::run_traced(&plan, file.retention());
+        report.trace = trace::url(&file, args.html.as_deref());
+        // Neither output is lost because the other cannot be written.
+        let published = publish(&report, args, globals);
+        trace::write(&file, &report, run)?;
+        return published;
+    }
+    let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
+    publish(&report, args, globals)
+}
+
+fn publish(report: &Report, args: &ChaosArgs, globals: &Globals) -> Outcome {
+    // Neither output is lost because the other cannot be written.
+    let printed = print(report, globals.output);
+    if let Some(path) = &args.html {
+        let written = std::fs::write(path, page::render(report));
+        written.map_err(|error| Failure::usage(format!("cannot write {}: {error}", path.display())))?;
+        output::remark(format!("Wrote the report to {}", path.display()));
+    }
+    printed?;
     Ok(report.exit())
 }
 

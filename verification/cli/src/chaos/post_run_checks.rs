@@ -64,7 +64,7 @@ impl PostRunChecks {
         run(collect.arg(&salvage))?;
         run(command(local, &["backup", "recover", "merge", "--yes"]).arg(&salvage))?;
         self.restore(local, &salvage.join("backup"), "a recovery").await?;
-        Ok("they are the same after the loss of a majority".to_owned())
+        Ok("the reports are the same after recovery from the loss of a majority".to_owned())
     }
 
     async fn restore(&mut self, old: &LocalCluster, backup: &Path, after: &str) -> Result<(), String> {

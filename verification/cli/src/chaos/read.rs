@@ -166,8 +166,8 @@ impl Reader<'_> {
         let found = Workload::ALL.into_iter().find(|workload| workload.as_str() == value.get_ref());
         found.map_or_else(
             || {
-                let names = Workload::ALL.map(Workload::as_str).join(", ");
-                self.error_at(value.span(), format!("unknown workload `{}`; expected one of {names}", value.get_ref()))
+                let names = Workload::ALL.map(Workload::as_str);
+                self.error_at(value.span(), unknown("workload", value.get_ref(), &names))
             },
             Ok,
         )
@@ -177,7 +177,7 @@ impl Reader<'_> {
         let last = Duration::from_micros(end);
         let span = |value, usual, name| self.duration(value, usual, Duration::ZERO..last, name);
         let verbs = self.verbs(&raw.verbs, is_real)?;
-        let on = raw.on.as_ref().map(|on| self.moment(on, &verbs, is_real)).transpose()?;
+        let on = raw.on.as_ref().map(|on| self.trigger(on, &verbs, is_real)).transpose()?;
         let every = match &raw.every {
             None => None,
             every => Some(self.duration(every, last, Duration::from_millis(10)..last, "every")?),
@@ -211,7 +211,7 @@ impl Reader<'_> {
         let verb = |word: &String| match Verb::of(word) {
             None => {
                 let all: Vec<&str> = Verb::all().map(Verb::word).collect();
-                self.error_at(written.span(), format!("unknown fault `{word}`; expected one of {}", all.join(", ")))
+                self.error_at(written.span(), unknown("fault", word, &all))
             }
             Some(verb) => match verb.simulator_only() {
                 Some(why) if is_real => self.error_at(
@@ -225,7 +225,7 @@ impl Reader<'_> {
     }
 
     /// Parses the `on` of a step.
-    fn moment(&self, on: &Spanned<String>, verbs: &[Verb], is_real: bool) -> Result<Trigger, SettingsError> {
+    fn trigger(&self, on: &Spanned<String>, verbs: &[Verb], is_real: bool) -> Result<Trigger, SettingsError> {
         let text = on.get_ref().as_str();
         if let Some(group) = text.strip_prefix("leader of ").and_then(|rest| rest.strip_suffix(" elected")) {
             return self.group(on, group).map(Trigger::Elected);
@@ -239,20 +239,20 @@ impl Reader<'_> {
         }
         let name = if text == BETWEEN { "after prepare" } else { text };
         let points = TrapPoint::all().into_iter().filter(|point| !is_real || point.step().is_some());
-        let names = || points.clone().map(|point| format!("`{}`", point.name())).collect::<Vec<_>>().join(", ");
         let Some(point) = points.clone().find(|point| point.name() == name) else {
-            let message = format!(
-                "unknown moment `{text}`; expected `leader of g1 elected`, `after 1000 commits`, `{REMOVED}`, \
-                 `{BETWEEN}` or one of {}",
-                names()
-            );
-            return self.error_at(on.span(), message);
+            if TrapPoint::all().iter().any(|point| point.name() == name) {
+                let advice = "add where = \"sim\" and a `because`";
+                return self.error_at(on.span(), format!("`{text}` works only in the simulator: {advice}"));
+            }
+            let mut all = vec!["leader of g1 elected", "after 1000 commits", REMOVED, BETWEEN];
+            all.extend(points.map(TrapPoint::name));
+            return self.error_at(on.span(), unknown("trigger", text, &all));
         };
         match verbs.iter().find(|verb| !verb.has_points()) {
             Some(verb) => self.error_at(
                 on.span(),
                 format!(
-                    "at a point in the protocol a node can only be killed or paused; `{}` needs another moment",
+                    "at a point in the protocol a node can only be killed or paused; `{}` needs another trigger",
                     verb.word()
                 ),
             ),
@@ -304,6 +304,17 @@ impl Reader<'_> {
             Some(group) => Ok(group),
             None => self.error_at(at.span(), format!("unknown group `{name}`; expected one of {}", groups.join(", "))),
         }
+    }
+}
+
+/// The error for a `word` that is not `allowed`. It suggests a similar one, or else lists them all.
+fn unknown(kind: &str, word: &str, allowed: &[&str]) -> String {
+    let lowercase = word.to_lowercase();
+    let distance = |other: &&&str| strsim::osa_distance(&lowercase, other);
+    let most_typos = (word.len() / 3).clamp(1, 3);
+    match allowed.iter().min_by_key(distance).filter(|closest| distance(closest) <= most_typos) {
+        Some(closest) => format!("unknown {kind} `{word}`; did you mean `{closest}`?"),
+        None => format!("unknown {kind} `{word}`; expected one of {}", allowed.join(", ")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs a script on real processes: a new cluster, its clients, and the director, which observes both and decides when
 //! to inject each fault.
 
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use drachma_admin::count;
@@ -9,7 +10,7 @@ use drachma_client::{Client, Recorder};
 use drachma_config::TlsMode;
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
-use drachma_sim::script::{Director, DirectorView, Verb};
+use drachma_sim::script::{Director, DirectorView, Timeline, Verb};
 use drachma_sim::verify::clients;
 use drachma_workload::spec::WorkloadSpec;
 use tempfile::TempDir;
@@ -20,11 +21,12 @@ use super::leaders::Leaders;
 use super::load::Load;
 use super::nodes::Nodes;
 use super::post_run_checks::PostRunChecks;
-use super::report::{CheckStatus, Event, Report, Verdict};
+use super::report::{CheckStatus, Environment, Event, Fault, Report, TestedCluster, Verdict};
 use super::shop::Shop;
 use super::topology::TopologyChanges;
-use super::{ChaosPlan, linearizability};
+use super::{ChaosPlan, interrupt, linearizability};
 use drachma::cli::exit::{Exit, Failure};
+use drachma::cli::output;
 use drachma::cli::progress::Progress;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::{self, OpeningBalances};
@@ -37,47 +39,65 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the last operations may take then.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a script to its end.
+/// Runs a script to its end, or until Ctrl-C. Once the load has started, there is always a report.
 ///
 /// # Errors
-/// If the cluster does not start, or a system call fails.
+/// If the cluster or its clients do not start.
 pub(super) fn run(plan: &ChaosPlan) -> Result<Report, Failure> {
     // This thread controls the node processes, which end with it. The clients run on a worker thread, so that its
     // blocking calls do not delay them.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    runtime.block_on(async {
-        tokio::select! {
-            biased;
-            _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
-            report = ChaosRun::run(plan) => report,
-        }
-    })
+    let directory = temporary_directory()?;
+    let report = runtime.block_on(async {
+        let Some(started) = interrupt::unless_requested(ChaosRun::start(plan, &directory)).await else {
+            output::remark("interrupted before the load started, so there is no report");
+            return Err(Failure::silent(Exit::Interrupted));
+        };
+        let mut run = started?;
+        let ending = interrupt::unless_requested(run.run_and_check()).await;
+        Ok(run.report(ending).await)
+    })?;
+    let is_evidence =
+        report.state() == CheckStatus::Fail || (report.state() != CheckStatus::Pass && !report.is_interrupted);
+    if is_evidence {
+        output::remark(format!("the nodes' logs and data are kept in {}", directory.keep().display()));
+    }
+    Ok(report)
 }
 
 struct ChaosRun<'a> {
     plan: &'a ChaosPlan,
+    cluster: TestedCluster,
+    director: Director,
     nodes: Nodes,
     leaders: Leaders,
     client: Client,
     load: Load,
+    shop: Option<Shop>,
+    office: Option<BackOffice>,
+    backup: Option<Backup>,
+    recorder: Recorder,
+    history: PathBuf,
+    rng: Rng,
     progress: Progress,
     events: Vec<Event>,
+    timeline: Timeline,
+    verdicts: Vec<Verdict>,
 }
 
-impl ChaosRun<'_> {
-    async fn run(plan: &ChaosPlan) -> Result<Report, Failure> {
-        let directory = temporary_directory()?;
+impl<'a> ChaosRun<'a> {
+    /// Starts the cluster and its clients.
+    async fn start(plan: &'a ChaosPlan, directory: &TempDir) -> Result<ChaosRun<'a>, Failure> {
         let mut rng = Rng::new(plan.seed);
-        let local = start(plan, &directory).await?;
+        let local = start_cluster(plan, directory).await?;
         let client = Client::connect(local.client_options(None)).await?;
         let history = plan.history.clone().unwrap_or_else(|| directory.path().join("history.jsonl"));
-        let history_error = |error| Failure::usage(format!("{}: {error}", history.display()));
-        let recorder = Recorder::create(&history).map_err(history_error)?;
+        let recorder = Recorder::create(&history).map_err(|error| history_error(&history, &error))?;
         let leaders = Leaders::default();
         for (group, _) in plan.groups() {
             leaders.watch(&client, group);
         }
-        let mut director = Director::new(&plan.script, plan.groups(), rng.next_u64());
+        let director = Director::new(&plan.script, plan.groups(), rng.next_u64());
         let mut topology = TopologyChanges::new(plan.cluster(), client.clone(), leaders.clone());
         if plan.script.verbs().any(Verb::changes_topology) {
             topology.watch();
@@ -88,60 +108,98 @@ impl ChaosRun<'_> {
         let office =
             if plan.http { Some(BackOffice::start(HttpEndpoints::of(&local)?, &mut rng).await?) } else { None };
         let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
+        let cluster = TestedCluster {
+            nodes: local.settings().nodes().iter().map(|node| node.id).collect(),
+            groups: topology.groups().into_iter().map(|fact| (fact.group, fact.voters)).collect(),
+            // The nodes run this program.
+            environment: Environment::Processes {
+                tls: local.settings().tls_mode(),
+                is_debug_build: cfg!(debug_assertions),
+            },
+        };
         let nodes = Nodes::new(local, client.clone(), leaders.clone(), topology, rng.fork());
         let spec = WorkloadSpec::new(plan.script.workload, plan.settings.accounts());
         let load = Load::start(&plan.script, spec, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
         let progress = Progress::new(Duration::from_micros(plan.script.length));
-        let mut run = ChaosRun { plan, nodes, leaders, client, load, progress, events: Vec::new() };
+        Ok(ChaosRun {
+            plan,
+            cluster,
+            director,
+            nodes,
+            leaders,
+            client,
+            load,
+            shop,
+            office,
+            backup,
+            recorder,
+            history,
+            rng,
+            progress,
+            events: Vec::new(),
+            timeline: Timeline::default(),
+            verdicts: Vec::new(),
+        })
+    }
 
+    async fn run_and_check(&mut self) -> Result<(), Failure> {
         // Inject the faults, heal them, and let the clients finish.
-        run.run_script(&mut director).await?;
-        let mut verdicts = run.heal().await?;
-        if let Some(shop) = shop {
-            verdicts.push(shop.close(DRAIN_TIMEOUT).await);
+        self.run_script().await?;
+        self.heal().await?;
+        if let Some(shop) = self.shop.take() {
+            self.add_verdict(shop.close(DRAIN_TIMEOUT).await);
         }
         let mut post_run = None;
-        if let Some(office) = office {
+        if let Some(office) = self.office.take() {
             let (verdict, closed) = office.close(DRAIN_TIMEOUT).await;
-            verdicts.push(verdict);
-            post_run = Some(PostRunChecks { closed, groups: run.nodes.topology.groups(), rng: rng.fork() });
+            self.add_verdict(verdict);
+            post_run = Some(PostRunChecks { closed, groups: self.nodes.topology.groups(), rng: self.rng.fork() });
         }
 
         // Check the cluster, now that it is idle.
-        verdicts.extend(run.check_final_state().await);
-        verdicts.extend(backup.map(|backup| backup.verify(&run.nodes.local)));
-        if let Some(post_run) = &mut post_run {
-            run.progress.print_event(run.now(), "moving all shards, and restoring a backup");
-            verdicts.push(Verdict::of("periods", post_run.move_and_restore(&run.nodes.local).await));
+        for verdict in self.check_final_state().await {
+            self.add_verdict(verdict);
         }
-        let has_rot = plan.script.verbs().any(|verb| verb == Verb::Rot);
+        if let Some(backup) = self.backup.take() {
+            self.add_verdict(backup.verify(&self.nodes.local));
+        }
+        if let Some(post_run) = &mut post_run {
+            self.progress.print_event(self.now(), "moving all shards, and restoring a backup");
+            let result = post_run.move_and_restore(&self.nodes.local).await;
+            self.add_verdict(Verdict::of("periods", result));
+        }
+        let has_rot = self.plan.script.verbs().any(|verb| verb == Verb::Rot);
         if has_rot {
             // During the last checks, a snapshot may have linked a damaged file.
-            run.await_recovery().await?;
+            self.await_recovery().await?;
         }
-        // This comes late, so that it includes exits during the other checks.
-        verdicts.insert(0, run.check_processes()?);
+        // Notice exits during the checks so far. The following ones stop the nodes.
+        self.tick()?;
         if has_rot {
-            verdicts.push(commands::check_disks(&mut run.nodes)?);
+            let verdict = commands::check_disks(&mut self.nodes)?;
+            self.add_verdict(verdict);
         }
         // A recovery modifies the data directories, so skip it after a failure, whose evidence they hold.
-        let has_failed = verdicts.iter().any(|verdict| verdict.state == CheckStatus::Fail);
+        let has_failed =
+            !self.nodes.failures.is_empty() || self.verdicts.iter().any(|verdict| verdict.state == CheckStatus::Fail);
         if !has_failed && let Some(mut post_run) = post_run {
-            run.progress.print_event(run.now(), "recovering from the loss of a majority");
-            run.nodes.local.stop_all()?;
-            verdicts.push(Verdict::of("periods", post_run.recover(&run.nodes.local).await));
+            self.progress.print_event(self.now(), "recovering from the loss of a majority");
+            self.nodes.local.stop_all()?;
+            let result = post_run.recover(&self.nodes.local).await;
+            self.add_verdict(Verdict::of("periods", result));
         }
 
-        recorder.flush().map_err(history_error)?;
-        run.progress.print_event(run.now(), "checking the history");
-        verdicts.push(check_history(&history)?);
-        let effects = run.nodes.effects().await;
-        let mut report = run.report(verdicts);
-        report.check_script(&plan.script, &director.missed(), |effect| effects.contains(&effect));
-        if report.state() != CheckStatus::Pass {
-            eprintln!("logs and data of the nodes are kept in {}", directory.keep().display());
+        self.recorder.flush().map_err(|error| history_error(&self.history, &error))?;
+        self.progress.print_event(self.now(), "checking the history");
+        self.add_verdict(check_history(&self.history)?);
+        Ok(())
+    }
+
+    /// Ctrl-C also ends the commands that checks run, so a result after it means nothing.
+    fn add_verdict(&mut self, verdict: Verdict) {
+        if !interrupt::is_requested() {
+            self.verdicts.push(verdict);
         }
-        Ok(report)
     }
 
     fn now(&self) -> Duration {
@@ -149,7 +207,7 @@ impl ChaosRun<'_> {
     }
 
     /// Runs load and faults for the length of the script.
-    async fn run_script(&mut self, director: &mut Director) -> Result<(), Failure> {
+    async fn run_script(&mut self) -> Result<(), Failure> {
         let length = Duration::from_micros(self.plan.script.length);
         while self.now() < length {
             let running = self.nodes.running();
@@ -160,16 +218,18 @@ impl ChaosRun<'_> {
             let seen =
                 DirectorView { groups: &groups, leaders: &leaders, running: &running, paused: &paused, committed };
             let now = self.now();
-            for cue in director.due(now.as_micros() as u64, &seen) {
+            self.timeline.observe(now.as_micros() as u64, &self.cluster.nodes, &seen, &self.leaders.serving());
+            for cue in self.director.due(now.as_micros() as u64, &seen) {
                 self.progress.print_event(now, &cue.text);
-                let length = Some(Duration::from_micros(cue.length));
-                self.events.push(Event { at: now, length, text: cue.text });
+                let fault = Fault { verb: cue.verb, nodes: cue.nodes, length: cue.length };
+                self.events.push(Event { at: now, text: cue.text, fault: Some(fault) });
                 cue.actions.into_iter().try_for_each(|act| self.nodes.inject(act))?;
             }
             self.tick()?;
-            let all = self.plan.settings.nodes().len();
+            let all = self.cluster.nodes.len();
             self.progress.draw(now, |window| {
-                format!("{} of {all} nodes up, {}", running.len(), self.load.status_line(now, window))
+                let load = self.load.observations().measurements.status_line(now, window);
+                format!("{} of {all} nodes up, {load}", running.len())
             });
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -181,7 +241,7 @@ impl ChaosRun<'_> {
         let at = self.now();
         for text in std::mem::take(&mut self.nodes.notes) {
             self.progress.print_event(at, &text);
-            self.events.push(Event { at, length: None, text });
+            self.events.push(Event { at, text, fault: None });
         }
         Ok(())
     }
@@ -196,7 +256,7 @@ impl ChaosRun<'_> {
     }
 
     /// Ends all faults, and waits until the cluster has recovered and every client has its response.
-    async fn heal(&mut self) -> Result<Vec<Verdict>, Failure> {
+    async fn heal(&mut self) -> Result<(), Failure> {
         self.progress.print_event(self.now(), "all faults ended");
         self.nodes.heal()?;
         let started_at = Instant::now();
@@ -210,6 +270,7 @@ impl ChaosRun<'_> {
                 self.nodes.describe_problems()
             ))
         };
+        self.add_verdict(Verdict::of("recovery", recovery));
         let started_at = Instant::now();
         let left = self.load.stop(DRAIN_TIMEOUT).await;
         let liveness = match left {
@@ -217,22 +278,22 @@ impl ChaosRun<'_> {
             left => Err(format!("{} still had no response {} s later", count(left, "client"), DRAIN_TIMEOUT.as_secs())),
         };
         self.progress.finish();
-        Ok(vec![Verdict::of("recovery", recovery), Verdict::of("liveness", liveness)])
+        self.add_verdict(Verdict::of("liveness", liveness));
+        Ok(())
     }
 
     /// Checks that no node has exited unexpectedly so far.
-    fn check_processes(&mut self) -> Result<Verdict, Failure> {
-        self.tick()?;
+    fn check_processes(&self) -> Verdict {
         let failures = &self.nodes.failures;
         let result = if failures.is_empty() { Ok("no unexpected exits".to_owned()) } else { Err(failures.join("; ")) };
-        Ok(Verdict::of("processes", result))
+        Verdict::of("processes", result)
     }
 
     async fn check_final_state(&mut self) -> Vec<Verdict> {
         let workload = self.load.check_end(&self.client).await;
         let workload = Verdict::of(
             "workload",
-            workload.map(|()| format!("the invariants of `{}` hold", self.plan.script.workload.as_str())),
+            workload.map(|()| format!("the invariants of the {} workload hold", self.plan.script.workload.as_str())),
         );
         let settings = &self.plan.settings;
         let opening = Some(OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() });
@@ -252,7 +313,7 @@ impl ChaosRun<'_> {
         };
         let text = if report.findings.is_empty() {
             format!(
-                "{} {}, money is conserved, {} {} there",
+                "{} {}, money is conserved, {} {} present",
                 count(report.replicas, "replica"),
                 if report.replicas == 1 { "is consistent" } else { "agree" },
                 count(report.acknowledged, "committed transfer"),
@@ -264,27 +325,52 @@ impl ChaosRun<'_> {
         vec![workload, Verdict { checker: "audit", state, text }]
     }
 
-    fn report(self, verdicts: Vec<Verdict>) -> Report {
+    /// `ending` is the result of [`Self::run_and_check`], or `None` after Ctrl-C.
+    async fn report(mut self, ending: Option<Result<(), Failure>>) -> Report {
+        self.progress.finish();
         let ChaosPlan { file, overrides, script, seed, .. } = self.plan;
-        let samples = std::mem::take(&mut self.load.observations().samples);
-        Report {
+        let length = self.now().min(Duration::from_micros(script.length));
+        self.verdicts.insert(0, self.check_processes());
+        let mut report = Report {
             script: file.clone(),
             overrides: overrides.clone(),
             proves: script.proves.clone(),
-            simulated: false,
+            cluster: self.cluster,
             seed: *seed,
             workload: script.workload.as_str(),
             clients: script.clients,
-            length: Duration::from_micros(script.length),
+            rate: script.rate,
+            length,
+            is_interrupted: false,
             events: self.events,
-            samples,
-            verdicts,
+            spans: self.timeline.spans(),
+            measurements: self.load.into_measurements().await,
+            trace: None,
+            verdicts: self.verdicts,
+        };
+        match ending {
+            Some(Ok(())) => {
+                let effects = self.nodes.effects().await;
+                report.check_script(script, &self.director.missed(), |effect| effects.contains(&effect));
+            }
+            Some(Err(failure)) => report.verdicts.push(Verdict::of("run", Err(format!("stopped early: {failure}")))),
+            None => {
+                report.mark_interrupted();
+                if let Err(error) = self.recorder.flush() {
+                    output::remark(history_error(&self.history, &error).to_string());
+                }
+            }
         }
+        report
     }
 }
 
+fn history_error(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::usage(format!("cannot write {}: {error}", path.display()))
+}
+
 /// Starts a new cluster, whose nodes accept requests for fault injection.
-async fn start(plan: &ChaosPlan, directory: &TempDir) -> Result<LocalCluster, Failure> {
+async fn start_cluster(plan: &ChaosPlan, directory: &TempDir) -> Result<LocalCluster, Failure> {
     let settings = plan.settings.clone().with_chaos();
     let settings = if plan.http { settings.with_tls(TlsMode::Required) } else { settings };
     let mut local = LocalCluster::create(settings, directory.path().to_owned(), LocalOptions::embedded())?;
@@ -295,7 +381,7 @@ async fn start(plan: &ChaosPlan, directory: &TempDir) -> Result<LocalCluster, Fa
     Ok(local)
 }
 
-fn check_history(path: &std::path::Path) -> Result<Verdict, Failure> {
+fn check_history(path: &Path) -> Result<Verdict, Failure> {
     let text = std::fs::read_to_string(path)?;
     let wrong = |error: drachma_sim::recorded::InvalidLine| {
         Failure::failed(format!("{}:{}: {}", path.display(), error.line, error.message))

@@ -4,36 +4,52 @@ use std::fmt;
 use std::time::Duration;
 
 use drachma_admin::count;
-use drachma_sim::script::Script;
+use drachma_bench::driver::{FailureCount, FailureKind};
+use drachma_config::TlsMode;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_sim::script::{FOREVER, NodeSpan, NodeState, Script, Verb};
 use serde_json::{Value, json};
 
 use super::effects::{self, FaultEvidence};
+use super::measurements::{Gap, Latencies, Measurements, format_duration};
 use drachma::cli::exit::Exit;
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum SampleOutcome {
-    Committed,
-    Rejected,
-    Read,
-    /// The client gave up.
-    Unknown,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
-    /// The time since the beginning.
-    pub(super) at: Duration,
-    pub(super) latency: Duration,
-    pub(super) end: SampleOutcome,
-}
+use drachma::cli::output::grouped;
 
 /// An entry in the run's timeline: a fault, or one of its consequences.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
     pub(super) at: Duration,
-    /// The duration of an action of the script; `None` for a consequence.
-    pub(super) length: Option<Duration>,
     pub(super) text: String,
+    /// `None` for a consequence.
+    pub(super) fault: Option<Fault>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Fault {
+    pub(super) verb: Verb,
+    /// Its targets; none if it concerns the whole cluster.
+    pub(super) nodes: Vec<NodeId>,
+    /// In microseconds: zero if it is over at once, and `FOREVER` if the script sets no end.
+    pub(super) length: u64,
+}
+
+/// The cluster at the start of a run.
+#[derive(Clone, Debug)]
+pub(super) struct TestedCluster {
+    pub(super) nodes: Vec<NodeId>,
+    /// The data groups with their voters.
+    pub(super) groups: Vec<(GroupId, Vec<NodeId>)>,
+    pub(super) environment: Environment,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Environment {
+    /// Time is simulated, so the build has no effect on the figures.
+    Simulator,
+    Processes {
+        tls: TlsMode,
+        is_debug_build: bool,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -76,31 +92,21 @@ pub(super) struct Report {
     /// The options that change the run compared with the script.
     pub(super) overrides: String,
     pub(super) proves: String,
-    pub(super) simulated: bool,
+    pub(super) cluster: TestedCluster,
     pub(super) seed: u64,
     pub(super) workload: &'static str,
     pub(super) clients: u32,
-    /// Duration of faults and load.
+    /// The limit on operations per second.
+    pub(super) rate: u64,
+    /// Duration of faults and load, as far as they ran.
     pub(super) length: Duration,
+    pub(super) is_interrupted: bool,
     pub(super) events: Vec<Event>,
-    pub(super) samples: Vec<Sample>,
+    pub(super) spans: Vec<NodeSpan>,
+    pub(super) measurements: Measurements,
     pub(super) verdicts: Vec<Verdict>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Bucket {
-    /// Operations with a final response.
-    pub(super) done: u64,
-    /// Their median latency, or zero if there are none.
-    pub(super) median: Duration,
-    pub(super) max: Duration,
-}
-
-/// A time during the load without any final response.
-#[derive(Debug, Default, PartialEq)]
-struct Gap {
-    since: Duration,
-    length: Duration,
+    /// The URL of the trace viewer, relative to the report's page.
+    pub(super) trace: Option<String>,
 }
 
 impl Report {
@@ -111,6 +117,7 @@ impl Report {
 
     pub(super) fn exit(&self) -> Exit {
         match self.state() {
+            _ if self.is_interrupted => Exit::Interrupted,
             CheckStatus::Pass => Exit::Done,
             CheckStatus::Undecided => Exit::Unavailable,
             CheckStatus::Fail => Exit::Failed,
@@ -118,32 +125,23 @@ impl Report {
     }
 
     pub(super) fn repeat_command(&self) -> String {
-        let simulated = if self.simulated { " --sim" } else { "" };
+        let simulated = if self.is_simulated() { " --sim" } else { "" };
         format!("drachma chaos run {}{simulated} --seed {}{}", self.script, self.seed, self.overrides)
     }
 
-    fn count(&self, end: SampleOutcome) -> usize {
-        self.samples.iter().filter(|sample| sample.end == end).count()
-    }
-
-    fn gaps(&self) -> Vec<Gap> {
-        let answers =
-            self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length);
-        let mut times: Vec<Duration> = answers.map(|sample| sample.at).collect();
-        times.extend([Duration::ZERO, self.length]);
-        times.sort_unstable();
-        times.windows(2).map(|pair| Gap { since: pair[0], length: pair[1] - pair[0] }).collect()
+    fn is_simulated(&self) -> bool {
+        self.cluster.environment == Environment::Simulator
     }
 
     fn longest_gap(&self) -> Gap {
-        self.gaps().into_iter().max_by_key(|gap| gap.length).unwrap_or_default()
+        self.measurements.gaps(self.length).into_iter().max_by_key(|gap| gap.length).unwrap_or_default()
     }
 
     /// For each action of the script, the longest time without a response until the next action; ascending.
     pub(super) fn dips(&self) -> Vec<Duration> {
-        let gaps = self.gaps();
+        let gaps = self.measurements.gaps(self.length);
         let faults: Vec<Duration> =
-            self.events.iter().filter(|event| event.length.is_some()).map(|event| event.at).collect();
+            self.events.iter().filter(|event| event.fault.is_some()).map(|event| event.at).collect();
         let ends = faults.iter().skip(1).copied().chain([self.length]);
         let longest = |(from, until): (&Duration, Duration)| {
             // A gap that had begun before the action counts from the action on.
@@ -155,37 +153,19 @@ impl Report {
         dips
     }
 
-    /// A quantile of the latencies of final responses, in thousandths.
-    fn quantile(&self, permille: usize) -> Duration {
-        let done = self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown);
-        let mut times: Vec<Duration> = done.map(|sample| sample.latency).collect();
-        times.sort_unstable();
-        let last = times.len().saturating_sub(1);
-        times.get((times.len() * permille / 1000).min(last)).copied().unwrap_or_default()
-    }
-
-    /// The load in this number of equal intervals.
-    pub(super) fn buckets(&self, count: usize) -> Vec<Bucket> {
-        let mut times: Vec<Vec<Duration>> = vec![Vec::new(); count];
-        for sample in
-            self.samples.iter().filter(|sample| sample.end != SampleOutcome::Unknown && sample.at < self.length)
-        {
-            let place = sample.at.as_micros() * count as u128 / self.length.as_micros().max(1);
-            times[place as usize].push(sample.latency);
-        }
-        let bucket = |mut times: Vec<Duration>| {
-            times.sort_unstable();
-            let median = times.get(times.len() / 2).copied().unwrap_or_default();
-            Bucket { done: times.len() as u64, median, max: times.last().copied().unwrap_or_default() }
-        };
-        times.into_iter().map(bucket).collect()
+    /// Marks the report as that of a run that Ctrl-C has ended. It keeps the results that it has, but cannot pass.
+    pub(super) fn mark_interrupted(&mut self) {
+        self.is_interrupted = true;
+        let text =
+            format!("interrupted after {} of load; the remaining checks did not run", format_duration(self.length));
+        self.verdicts.push(Verdict { checker: "run", state: CheckStatus::Undecided, text });
     }
 
     /// Checks that the script's faults and some commits have happened, and that no gap was longer than it allows.
     pub(super) fn check_script(&mut self, script: &Script, missed: &[usize], was_seen: impl Fn(FaultEvidence) -> bool) {
         self.verdicts.push(effects::check(script, self.dips().len(), missed, was_seen));
-        if self.count(SampleOutcome::Committed) == 0 {
-            let text = "no write has committed, so the checks had nothing to find".to_owned();
+        if self.measurements.counts.committed == 0 {
+            let text = "no write committed, so the checks prove nothing".to_owned();
             self.verdicts.push(Verdict { checker: "load", state: CheckStatus::Undecided, text });
         }
         if let Some(limit) = script.gap.map(Duration::from_micros) {
@@ -203,15 +183,7 @@ impl Report {
 
     pub(super) fn to_json(&self) -> Value {
         let Gap { since, length: gap } = self.longest_gap();
-        let millis = |duration: Duration| duration.as_millis() as u64;
-        let micros = |duration: Duration| duration.as_micros() as u64;
-        let event = |event: &Event| {
-            json!({
-                "at_ms": millis(event.at),
-                "for_ms": event.length.map(millis),
-                "what": event.text,
-            })
-        };
+        let millis = |duration: Duration| (duration.as_secs_f64() * 1e3).round() as u64;
         let verdict = |verdict: &Verdict| {
             json!({
                 "checker": verdict.checker,
@@ -220,65 +192,109 @@ impl Report {
             })
         };
         let seconds = (self.length.as_secs_f64().ceil() as usize).max(1);
-        let rate: Vec<u64> = self.buckets(seconds).iter().map(|bucket| bucket.done).collect();
+        let buckets = self.measurements.buckets(Duration::from_secs(seconds as u64), seconds);
+        let rate: Vec<u64> = buckets.iter().map(|bucket| bucket.answered).collect();
+        let counts = &self.measurements.counts;
         json!({
-            "script": self.script, "proves": self.proves, "simulated": self.simulated, "seed": self.seed,
+            "script": self.script, "proves": self.proves, "simulated": self.is_simulated(), "seed": self.seed,
             "version": env!("CARGO_PKG_VERSION"), "workload": self.workload, "clients": self.clients,
+            "rate_limit": self.rate, "cluster": self.cluster.to_json(), "interrupted": self.is_interrupted,
             "length_ms": millis(self.length), "verdict": self.state().as_str(), "again": self.repeat_command(),
-            "operations": self.samples.len(), "committed": self.count(SampleOutcome::Committed),
-            "rejected": self.count(SampleOutcome::Rejected), "read": self.count(SampleOutcome::Read),
-            "unknown": self.count(SampleOutcome::Unknown),
-            "latency_us": {
-                "p50": micros(self.quantile(500)),
-                "p99": micros(self.quantile(990)),
-                "max": micros(self.quantile(1000)),
-            },
+            "operations": counts.all(), "committed": counts.committed, "rejected": counts.rejected,
+            "read": counts.read, "unknown": counts.unknown, "failures": counts.failures,
+            "latency_us": self.measurements.latencies().map(latencies_json),
             "dips_ms": self.dips().into_iter().map(millis).collect::<Vec<_>>(),
             "longest_gap_ms": millis(gap), "longest_gap_at_ms": millis(since), "per_second": rate,
-            "events": self.events.iter().map(event).collect::<Vec<_>>(),
+            "events": self.events.iter().map(Event::to_json).collect::<Vec<_>>(),
+            "states": self.spans.iter().map(span_json).collect::<Vec<_>>(),
             "verdicts": self.verdicts.iter().map(verdict).collect::<Vec<_>>(),
+            "trace": self.trace,
         })
-    }
-
-    pub(super) fn summary(&self) -> String {
-        let Gap { since, length: gap } = self.longest_gap();
-        format!(
-            "{}: {} committed, {} rejected, {} read, {} unknown; latency p50 {:.1} ms, p99 {:.1} ms; longest gap {} at {}",
-            count(self.samples.len(), "operation"),
-            self.count(SampleOutcome::Committed),
-            self.count(SampleOutcome::Rejected),
-            self.count(SampleOutcome::Read),
-            self.count(SampleOutcome::Unknown),
-            self.quantile(500).as_secs_f64() * 1e3,
-            self.quantile(990).as_secs_f64() * 1e3,
-            format_duration(gap),
-            format_duration(since),
-        )
     }
 }
 
-pub(super) fn format_duration(duration: Duration) -> String {
-    match duration {
-        _ if duration < Duration::from_secs(1) => format!("{} ms", duration.as_millis()),
-        _ if duration < Duration::from_secs(100_000) => format!("{:.2} s", duration.as_secs_f64()),
-        _ => "the rest".to_owned(),
+impl Event {
+    fn to_json(&self) -> Value {
+        let fault = self.fault.as_ref();
+        json!({
+            "at_ms": self.at.as_millis() as u64,
+            "at_us": self.at.as_micros() as u64,
+            "what": self.text,
+            "fault": fault.map(|fault| fault.verb.word()),
+            "nodes": fault.map(|fault| names(&fault.nodes)),
+            "for_ms": fault.filter(|fault| fault.length < FOREVER).map(|fault| fault.length / 1000),
+            "lasting": fault.is_some_and(|fault| fault.verb.is_lasting()),
+        })
+    }
+}
+
+impl TestedCluster {
+    fn to_json(&self) -> Value {
+        let group = |(group, nodes): &(GroupId, Vec<NodeId>)| json!({ "id": group.to_string(), "nodes": names(nodes) });
+        let mut cluster = json!({
+            "nodes": names(&self.nodes),
+            "groups": self.groups.iter().map(group).collect::<Vec<_>>(),
+        });
+        if let Environment::Processes { tls, is_debug_build } = self.environment {
+            cluster["tls"] = tls.name().into();
+            cluster["debug_build"] = is_debug_build.into();
+        }
+        cluster
+    }
+}
+
+fn names(nodes: &[NodeId]) -> Vec<String> {
+    nodes.iter().map(NodeId::to_string).collect()
+}
+
+fn span_json(span: &NodeSpan) -> Value {
+    let (state, group) = match span.state {
+        NodeState::Leads(group) => ("leader", Some(group.to_string())),
+        NodeState::Down => ("down", None),
+        NodeState::Paused => ("paused", None),
+    };
+    json!({ "node": span.node.to_string(), "state": state, "group": group, "from_us": span.from, "to_us": span.to })
+}
+
+pub(super) fn latencies_json(Latencies { p50, p99, max }: Latencies) -> Value {
+    json!({ "p50": p50.as_micros() as u64, "p99": p99.as_micros() as u64, "max": max.as_micros() as u64 })
+}
+
+impl fmt::Display for TestedCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in {}, ", count(self.nodes.len(), "node"), count(self.groups.len(), "group"))?;
+        let Environment::Processes { tls, is_debug_build } = self.environment else { return write!(f, "simulated") };
+        write!(f, "real processes, TLS {}", tls.name())?;
+        if is_debug_build {
+            write!(f, "\nUNOPTIMISED BUILD: rates and latencies say nothing about a release build")?;
+        }
+        Ok(())
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.summary())?;
-        if let [.., longest] = self.dips()[..] {
-            let dips = self.dips();
-            let median = dips[dips.len() / 2];
-            writeln!(
-                f,
-                "{}; time without a response after one: p50 {}, max {}",
-                count(dips.len(), "fault"),
-                format_duration(median),
-                format_duration(longest)
-            )?;
+        writeln!(f, "{}", self.cluster)?;
+        let counts = &self.measurements.counts;
+        let [committed, read] = [counts.committed, counts.read].map(grouped);
+        write!(f, "{}: {committed} committed, {read} read", count(counts.all(), "operation"))?;
+        for FailureCount { outcome, cause, count } in &counts.failures {
+            let outcome = if *outcome == FailureKind::Unknown { "with unknown outcome" } else { outcome.as_str() };
+            write!(f, ", {} {outcome} ({cause})", grouped(*count))?;
         }
+        writeln!(f)?;
+        if let Some(Latencies { p50, p99, max }) = self.measurements.latencies() {
+            let [p50, p99, max] = [p50, p99, max].map(format_duration);
+            writeln!(f, "latency: p50 {p50}, p99 {p99}, max {max}")?;
+        }
+        let Gap { since, length } = self.longest_gap();
+        write!(f, "longest time without a response: {} at {}", format_duration(length), format_duration(since))?;
+        let dips = self.dips();
+        if dips.len() > 1 {
+            let median = format_duration(dips[dips.len() / 2]);
+            write!(f, "; median after each of {}: {median}", count(dips.len(), "fault"))?;
+        }
+        writeln!(f)?;
         for Verdict { checker, state, text } in &self.verdicts {
             writeln!(f, "{:<9} {checker}: {text}", state.as_str().to_uppercase())?;
         }
@@ -288,30 +304,37 @@ impl fmt::Display for Report {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
+    use drachma_bench::driver::OutcomeCounts;
+
     use super::*;
 
     /// Responses every 10 ms, except for a pause from 500 ms to 800 ms.
-    pub(in super::super) fn report() -> Report {
-        let times = (0..100).filter(|n| !(50..80).contains(n)).map(|n| Duration::from_millis(n * 10));
-        let sample = |at| Sample { at, latency: Duration::from_millis(2), end: SampleOutcome::Committed };
-        let kill = Event {
-            at: Duration::from_millis(500),
-            length: Some(Duration::from_millis(200)),
-            text: "kill <n1>".to_owned(),
-        };
-        let follows = Event { at: Duration::from_millis(700), length: None, text: "n1 is back".to_owned() };
+    fn report() -> Report {
+        let mut measurements = Measurements::default();
+        let committed = OutcomeCounts { committed: 1, ..OutcomeCounts::default() };
+        for step in (0..100).filter(|step| !(50..80).contains(step)) {
+            measurements.record(Duration::from_millis(step * 10), Duration::from_millis(2), &committed);
+        }
+        let fault = Some(Fault { verb: Verb::Kill, nodes: vec![NodeId(1)], length: 200_000 });
+        let kill = Event { at: Duration::from_millis(500), text: "kill n1".to_owned(), fault };
+        let follows = Event { at: Duration::from_millis(700), text: "n1 is back".to_owned(), fault: None };
+        let environment = Environment::Processes { tls: TlsMode::Off, is_debug_build: false };
         Report {
             script: "a.toml".to_owned(),
             overrides: " --for 1s".to_owned(),
             proves: "it goes on".to_owned(),
-            simulated: false,
+            cluster: TestedCluster { nodes: vec![NodeId(1)], groups: vec![(GroupId(1), vec![NodeId(1)])], environment },
             seed: 7,
             workload: "bank",
             clients: 3,
+            rate: 100,
             length: Duration::from_secs(1),
+            is_interrupted: false,
             events: vec![kill, follows],
-            samples: times.map(sample).collect(),
+            spans: Vec::new(),
+            measurements,
+            trace: None,
             verdicts: vec![Verdict::of("audit", Ok("clean".to_owned()))],
         }
     }
@@ -322,7 +345,7 @@ pub(super) mod tests {
         assert_eq!(report.longest_gap(), Gap { since: Duration::from_millis(490), length: Duration::from_millis(310) });
         assert_eq!(report.dips(), [Duration::from_millis(300)], "from the fault on");
         assert_eq!(
-            report.buckets(10).iter().map(|b| b.done).collect::<Vec<_>>(),
+            report.measurements.buckets(report.length, 10).iter().map(|bucket| bucket.answered).collect::<Vec<_>>(),
             [10, 10, 10, 10, 10, 0, 0, 0, 10, 10]
         );
         assert_eq!(report.exit(), Exit::Done);
@@ -336,7 +359,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_run_without_responses_is_one_long_gap() {
-        let report = Report { samples: Vec::new(), ..report() };
+        let report = Report { measurements: Measurements::default(), ..report() };
         assert_eq!(report.longest_gap(), Gap { since: Duration::ZERO, length: Duration::from_secs(1) });
     }
 }

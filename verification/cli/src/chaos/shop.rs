@@ -188,7 +188,7 @@ impl Shop {
     /// # Errors
     /// If the accounts cannot be opened.
     pub(super) async fn start(site: HttpEndpoints, recorder: &Recorder, rng: &mut Rng) -> Result<Shop, Failure> {
-        site.open_accounts(ACCOUNTS, OPENING_BALANCE).await.map_err(Failure::failed)?;
+        site.open_accounts(ACCOUNTS, OPENING_BALANCE).await?;
         let shared = Arc::new(ShopState { site, stop: AtomicBool::new(false), observations: Mutex::default() });
         let mut service = || Service { shared: shared.clone(), recording: recorder.client(), rng: rng.fork() };
         let reader = service();
@@ -456,7 +456,8 @@ mod tests {
     fn checked(answers: &[(&str, &str, u16, &str)], change: impl FnOnce(&mut Observations)) -> Result<Races, String> {
         let mut observations = Observations::default();
         for (key, request, status, body) in answers {
-            let answer = ((*request).to_owned(), Response { status: *status, body: (*body).to_owned() });
+            let answer =
+                ((*request).to_owned(), Response { status: *status, is_replayed: false, body: (*body).to_owned() });
             observations.answers.entry((*key).to_owned()).or_default().push(answer);
         }
         change(&mut observations);

@@ -41,6 +41,8 @@ fn the_faults_trigger_and_target_of_a_step_are_parsed() {
 fn an_error_gives_its_position_and_the_allowed_values() {
     for (text, at, part) in [
         ("do = \"explode\"", "3:6", "unknown fault `explode`; expected one of lose, duplicate"),
+        ("do = \"partiton\"", "3:6", "unknown fault `partiton`; did you mean `partition`?"),
+        ("do = \"kill\"\non = \"after prepair\"", "4:6", "did you mean `after prepare`?"),
         ("do = []", "3:6", "`do` is empty"),
         ("do = \"kill\"\nwhom = \"n10\"", "4:8", "unknown node `n10`; expected n1, n2"),
         ("do = \"kill\"\nwhom = \"leader of g4\"", "4:8", "unknown group `g4`; expected one of g1, g2, g3"),
@@ -48,11 +50,11 @@ fn an_error_gives_its_position_and_the_allowed_values() {
         ("do = \"kill\"\nat = \"soon\"", "4:6", "a whole number with a unit"),
         ("do = \"kill\"\nwhen = \"1s\"", "4:1", "unknown field `when`"),
         ("do = \"lose\"\nshare = 101", "4:9", "share must be 1 to 100, got 101"),
-        ("do = \"kill\"\non = \"noon\"", "4:6", "unknown moment `noon`"),
-        ("do = \"kill\"\non = \"before sync\"", "4:6", "unknown moment `before sync`"),
-        ("do = \"wipe\"\non = \"after vote\"", "4:6", "`wipe` needs another moment"),
+        ("do = \"kill\"\non = \"noon\"", "4:6", "unknown trigger `noon`"),
+        ("do = \"kill\"\non = \"before sync\"", "4:6", "`before sync` works only in the simulator"),
+        ("do = \"wipe\"\non = \"after vote\"", "4:6", "`wipe` needs another trigger"),
         ("do = \"kill\"\non = \"after vote\"\nwhom = \"g1\"", "5:8", "only one node at a time"),
-        ("do = \"jump-clock\"", "3:6", "no process can be given a clock of its own"),
+        ("do = \"jump-clock\"", "3:6", "real processes share the system clock"),
         ("at = \"1s\"", "2:1", "missing field `do`"),
     ] {
         let error = step(text).expect_err(text);
@@ -114,7 +116,7 @@ fn two_simulated_runs_of_a_scenario_are_equal() {
         ChaosPlan { file, script, settings: settings(), seed: 7, history: None, http: false, overrides: String::new() };
     let report = simulated::run(&plan);
     assert_eq!(report.state(), report::CheckStatus::Pass, "{report}");
-    assert!(!report.events.is_empty() && report.samples.len() > 200, "{report}");
+    assert!(!report.events.is_empty() && report.measurements.counts.all() > 200, "{report}");
     assert_eq!(report.to_json(), simulated::run(&plan).to_json());
 }
 
@@ -134,8 +136,8 @@ fn simulate_one_node(steps: &str, initial_balance: u32) -> Report {
 #[test]
 fn a_script_whose_fault_never_happens_is_undecided() {
     for (steps, reason) in [
-        ("", "it injects no fault"),
-        ("{ do = 'resume', at = '500ms', whom = 'n1' }", "it injects no fault"),
+        ("", "the script injects no fault"),
+        ("{ do = 'resume', at = '500ms', whom = 'n1' }", "the script injects no fault"),
         ("{ do = 'pause', on = 'after vote', for = '1s' }", "no node reached `after vote`"),
         ("{ do = 'kill', on = 'after vote' }", "step 1 had no effect: no node reached `after vote`"),
         ("{ do = 'wipe', at = '500ms' }", "no disk was damaged"),
@@ -153,4 +155,27 @@ fn a_run_without_a_commit_is_undecided() {
         let report = simulate_one_node("{ do = 'pause', at = '500ms', for = '10ms' }", initial_balance);
         assert_eq!(report.state(), expected, "{report}");
     }
+}
+
+#[test]
+fn a_stall_at_the_end_of_a_run_shows_in_its_latency_and_its_timeline() {
+    let report = simulate_one_node("{ do = 'pause', at = '400ms' }", 10).to_json();
+    assert!(report["latency_us"]["max"].as_u64() > Some(400_000), "{report}");
+    let [leading, paused] = &report["states"].as_array().expect("a list")[..] else { panic!("{report}") };
+    assert_eq!((&leading["group"], &leading["to_us"]), (&"g1".into(), &paused["from_us"]));
+    assert!(paused["state"] == "paused" && paused["to_us"].as_u64() >= Some(990_000), "{report}");
+}
+
+#[test]
+fn simulated_clients_keep_to_the_rate_after_a_failover() {
+    let text = "proves = 'p'\nlength = '4s'\nrate = 200\n\
+                step = [{ do = 'partition', at = '500ms', whom = 'leader of g1', for = '500ms' }]";
+    let script = read::read(text, "s.toml", &settings()).expect("a script");
+    let file = "s.toml".to_owned();
+    // With this seed, clients also probe the old leader.
+    let plan =
+        ChaosPlan { file, script, settings: settings(), seed: 4, history: None, http: false, overrides: String::new() };
+    let report = simulated::run(&plan);
+    let seconds = report.measurements.buckets(report.length, 4);
+    assert!(seconds.iter().all(|second| second.answered < 250) && seconds[3].answered > 150, "{seconds:?}");
 }

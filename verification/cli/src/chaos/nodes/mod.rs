@@ -400,7 +400,7 @@ impl Nodes {
                 self.effects.insert(FaultEvidence::DiskDamaged);
                 format!("{node}: {description}")
             }
-            None => format!("skipped {node}: a unit would lose its last good copy"),
+            None => format!("skipped {node}: the flip would destroy the last good copy of some data"),
         });
     }
 

@@ -66,7 +66,7 @@ impl Nodes {
         for armed in self.armed.values().copied().filter(|armed| armed.failpoint.pause).collect::<Vec<_>>() {
             let node = armed.node;
             if !self.slow.contains_key(&node) && self.local.is_paused(node) && self.paused.insert(node) {
-                self.notes.push(format!("{node} is paused"));
+                self.notes.push(format!("{node} was paused"));
                 self.schedule(armed.length, ScheduledAction::Resume(node));
                 self.on_failpoint_triggered(armed);
             }
