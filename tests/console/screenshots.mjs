@@ -1,4 +1,4 @@
-// Saves pictures of the console in the directory that DRACHMA_SCREENSHOTS names. Without that variable it does nothing.
+// Saves pictures of the console and the reports in the directory that DRACHMA_SCREENSHOTS names. Without that variable it does nothing.
 
 import { mkdirSync } from 'node:fs';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -9,7 +9,7 @@ import { Cluster } from './cluster.mjs';
 const TARGET = process.env.DRACHMA_SCREENSHOTS;
 /** The milliseconds of load before the first picture, so that the lines fill the charts. */
 const LOAD = 120_000;
-const DEVICES = { '': {}, '-dark': { theme: 'dark' }, '-phone': { width: 390, height: 844, scale: 2 } };
+export const DEVICES = { '': {}, '-dark': { theme: 'dark' }, '-phone': { width: 390, height: 844, scale: 2 } };
 
 const SETTINGS = `[placement]\nshards = 24\n[data_set]\naccounts = 120000\ninitial_balance = 10
 [timers]\nheartbeat = "200ms"\nleader_timeout = "2s"\ndeadline = "20s"`;
@@ -124,7 +124,7 @@ export async function showcase(browser, cluster) {
   const stop = cluster.load(4, n => pause(60 + 25 * Math.sin(Date.now() / 5000), order(2 * DAYS + n)));
   await pause(LOAD);
   await browser.open(`${cluster.url}/#token=${cluster.token}`);
-  await browser.sees('.banner', /All 3 groups serve/);
+  await browser.sees('.banner', /All 3 groups are available/);
   await shoot(browser, 'overview');
   await cluster.command('shard move s0-s3 g3 --rate 1KiB --detach');
   await show('move', 'shards', '[aria-label=Moves] tr', /Copy/);

@@ -59,6 +59,7 @@ step_console() {
     skip "there is no chromium or no node (Debian: apt-get install chromium nodejs)"
   build_optimised
   node tests/console/run.mjs "$drachma" "$browser"
+  node tests/console/reports.mjs "$drachma" "$browser"
   command -v hledger >/dev/null || skip "there is no hledger to compare the months with (Debian: apt-get install hledger)"
   node tests/console/calendars.mjs "$drachma" "$browser"
 }
