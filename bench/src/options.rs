@@ -12,6 +12,8 @@ use crate::{experiments, payments};
 
 const DEFAULT_ACCOUNTS: u64 = 10_000;
 const DEFAULT_TRANSFER_BATCH: u64 = 8189;
+/// Requests arrive at random, so a measurement that expects fewer may have none.
+const MIN_REQUESTS: f64 = 10.0;
 
 /// A short run that needs no cluster, and suits a debug build.
 pub(crate) const FIRST_RUN: &str = "drachma bench run payments --embedded --accounts 1000 --duration 5s";
@@ -495,6 +497,16 @@ impl Options {
                 }
             }
         }
+        if let Some(rate) = self.rate.filter(|_| self.count.is_none()) {
+            let requests = rate as f64 * self.duration.as_secs_f64() / self.operations_per_request();
+            if requests < MIN_REQUESTS && self.batch() > 1 {
+                let batch = self.batch();
+                return Err(format!(
+                    "--rate {rate} with batches of {batch} gives too few requests to measure; lower --batch, or raise \
+                     --rate or --duration"
+                ));
+            }
+        }
         if self.hot_share == Some(100) && self.draw.is_some() {
             return Err("--draw has no effect with --hot-share 100, which chooses only hot accounts".to_owned());
         }
@@ -537,6 +549,7 @@ mod tests {
         assert_refused("transfer --duration 0s", "--duration must be 1ms to a year");
         assert_refused("transfer --deadline 0s", "--deadline must be 1ms to a year");
         assert_refused("transfer --duration 5", "a whole number with a unit");
+        assert_refused("transfer --rate 100", "with batches of 8189 gives too few requests");
         assert_refused("transfer --sweep clients", "an option and its values");
         assert_refused("transfer --sweep seed=1,2", "unknown option `seed`");
         assert_refused("transfer --sweep clients=1,0", "--sweep clients=0: --clients must be");
