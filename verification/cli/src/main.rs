@@ -7,6 +7,7 @@ mod chaos;
 mod check;
 mod planted;
 mod sim;
+mod trace_file;
 mod verify;
 
 use std::process::ExitCode;

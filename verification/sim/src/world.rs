@@ -35,7 +35,7 @@ pub mod scale;
 mod tests;
 
 pub use clients::failover::LeaderLoss;
-pub use faults::scripted::{InjectedFault, ScriptLog};
+pub use faults::scripted::{InjectedFault, ScriptLog, ScriptObserver};
 
 use drachma_actors::role::Input;
 use drachma_protocol::rng::Rng;
@@ -226,7 +226,7 @@ impl<'a> World<'a> {
     /// Runs the event loop, and turns a panic into a violation.
     fn run_catching_panics(&mut self) {
         if let Err(text) = panics::catch(|| self.run_events()) {
-            self.ctx.record(b"panic", || TraceEvent::World("PANIC", text.clone()));
+            self.ctx.record(b"panic", || TraceEvent::World("Panic", text.clone()));
             self.ctx.fail("assertion", ViolationClass::Crash, text);
         }
     }

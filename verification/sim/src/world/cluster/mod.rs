@@ -31,7 +31,7 @@ use crate::faults::{LoopCrash, Swarm, TrapPoint};
 use crate::network::{Endpoint, Network};
 use crate::node::Node;
 use crate::shape::ClusterShape;
-use crate::trace_event::TraceEvent;
+use crate::trace_event::{FaultStage, TraceEvent};
 use memberships::{Membership, Memberships};
 use nodes::Nodes;
 use shards::ShardTracker;
@@ -148,8 +148,15 @@ impl Cluster {
     /// Crashes or pauses the trapped node; returns whether it is down.
     pub(crate) fn fire_trap(&mut self, ctx: &mut Context<'_>) -> bool {
         let Some(trap) = self.traps.armed.take() else { return false };
-        ctx.record(b"trap", || TraceEvent::World("FAULT", format!("{trap:?}")));
+        ctx.record(b"trap", || {
+            let verb = trap.crash.map_or("pause", Crash::verb);
+            TraceEvent::Fault(
+                FaultStage::Triggered,
+                format!("{verb} {} {}", self.nodes[trap.node].id, trap.point.name()),
+            )
+        });
         ctx.count(CoverageKind::Point, trap.point.name());
+        self.traps.fired = Some((ctx.now, trap));
         match trap.crash {
             Some(crash) => {
                 self.crash(ctx, trap.node, crash, trap.duration);
@@ -191,7 +198,7 @@ impl Cluster {
         let id = host.id;
         let boot = host.boot;
         self.transport.network.forget(Endpoint::Node(id));
-        ctx.record(b"crash", || TraceEvent::Node(id, "is down", format!("{crash:?}")));
+        ctx.record(b"crash", || TraceEvent::Node(id, "is down", crash.cause().to_owned()));
         for peer in self.nodes.others(node) {
             self.transport.schedule_link_change(ctx, &self.nodes, peer, id, LinkChange::Down);
         }
