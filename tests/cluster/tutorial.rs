@@ -271,8 +271,8 @@ fn the_readme_is_true() {
     let terminal = Terminal::new();
     terminal.0.file("cluster.toml", &config);
     check("README.md", &terminal, localise);
-    let charts = fs::read_to_string(terminal.0.path("data/load.html")).unwrap();
-    assert!(charts.contains("by clients</h2><svg"), "docs/images/load.svg is a copy of this chart");
+    let report = fs::read_to_string(terminal.0.path("data/load.html")).unwrap();
+    assert!(report.contains("over HTTP to 9 servers") && report.contains("3 groups of 3 replicas, TLS"));
 }
 
 #[test]
