@@ -109,6 +109,9 @@ pub struct Books {
     time_zones: Arc<Mutex<HashMap<u32, String>>>,
     /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.
     conflicts: Arc<Semaphore>,
+    /// The same for payments without a response. Those of a group that is down keep their permits until their
+    /// deadlines, so they must not share them with the conflicts of healthy groups.
+    unanswered: Arc<Semaphore>,
 }
 
 impl Books {
@@ -119,6 +122,7 @@ impl Books {
             ledgers: Arc::default(),
             time_zones: Arc::default(),
             conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
+            unanswered: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
         }
     }
 

@@ -103,7 +103,7 @@ impl<'a> Driver<'a> {
         sleep(until.saturating_duration_since(Instant::now()) / 2).await;
         // The payments of a batch all get here at once, and take turns.
         self.conflict_permit = None;
-        let permit = Box::pin(self.books.conflicts.acquire()).await.ok()?;
+        let permit = Box::pin(self.books.unanswered.acquire()).await.ok()?;
         let Ok(DriverResponse::Record(record @ RecordReply::Found(..))) = Box::pin(self.record(name)).await else {
             return None;
         };
