@@ -15,3 +15,11 @@ pub fn random() -> std::io::Result<u128> {
     }
     Ok(u128::from_be_bytes(bytes))
 }
+
+/// A random seed that is short enough to type.
+///
+/// # Errors
+/// If the system has no random numbers.
+pub fn random_seed() -> std::io::Result<u64> {
+    Ok(u64::from(random()? as u32))
+}

@@ -276,7 +276,6 @@ impl Clients {
         };
         let mut stats = std::mem::replace(&mut *self.shared.stats(), Stats::new(now));
         stats.finish(&backlog, self.operations_per_request, now);
-        stats.settle_replays();
         stats
     }
 }
@@ -291,14 +290,22 @@ impl Sender {
     async fn run(mut self, load: Arc<SharedLoad>, start_delay: Duration) {
         load.ended.run_until_cancelled(sleep(start_delay)).await;
         while let Some(due) = load.next_due().await {
-            let Some(done) = self.send(&load).await else {
-                sleep(IDLE_DELAY).await;
-                continue;
-            };
-            load.stats().add(done, due, Instant::now());
+            while !self.serve(due, &load).await && !load.abandoned.is_cancelled() {}
             // A request that fails at once never waits, so it would keep all other tasks from running.
             tokio::task::consume_budget().await;
         }
+    }
+
+    /// Takes one step towards the request that is `due`, and returns whether that has ended. A client may first have to
+    /// set the workload up, or wait for another.
+    async fn serve(&mut self, due: Instant, load: &SharedLoad) -> bool {
+        let Some(done) = self.send(load).await else {
+            sleep(IDLE_DELAY).await;
+            return false;
+        };
+        let has_ended = !done.is_successful_setup();
+        load.stats().add(done, due, Instant::now());
+        has_ended
     }
 
     /// Sends one request; `None` if the workload has none at the moment.
@@ -324,8 +331,12 @@ async fn pay(
     let index = |AccountId(id)| id as u64 - 1;
     let pairs: Vec<[u64; 2]> = transfers.iter().map(|transfer| [transfer.debit, transfer.credit].map(index)).collect();
     let started_at = Instant::now();
-    let Paid { counts, acknowledged } = client.pay(&pairs, load.abandoned.cancelled()).await;
+    let Paid { mut counts, replays, acknowledged } = client.pay(&pairs, load.abandoned.cancelled()).await;
     let latency = started_at.elapsed();
+    if load.driver.may_repeat_ids() {
+        counts.committed -= replays;
+        counts.replayed = replays;
+    }
     let mut stats = load.stats();
     for key in acknowledged {
         stats.acknowledge(|| key.for_audit(load.driver.map()));

@@ -114,6 +114,9 @@ impl Cluster {
             let hint = "name its servers with --url. A cluster serves HTTP only if it has [tls]";
             return Err(Failure::usage("the cluster has no known HTTP address").hint(hint));
         }
+        if options.ca.is_some() && !urls.iter().any(|url| url.starts_with("https:")) {
+            return Err(Failure::usage("--ca has no effect, because no server uses HTTPS"));
+        }
         let token = Token::load(options.token_file.as_ref().unwrap_or(&directory.owner_token()))
             .map_err(|error| Failure::usage(error).hint("name a file with a token with --token-file"))?;
         HttpEndpoints::new(&urls, &token, options.ca.as_ref().unwrap_or(&directory.identity("ca")))

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use drachma::cli::exit::{Exit, Failure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// While it exists, these signals no longer end the process.
@@ -24,4 +25,8 @@ impl Interrupts {
             result = work => Some(result),
         }
     }
+}
+
+pub(crate) fn interrupted() -> Failure {
+    Failure { exit: Exit::Interrupted, ..Failure::failed("interrupted") }
 }

@@ -115,7 +115,7 @@ pub(crate) struct Options {
     /// possible, so that each client sends its next request after a response]
     #[arg(long, value_name = "PER_SECOND", help_heading = LOAD)]
     pub(crate) rate: Option<u64>,
-    /// Number of clients [default: 1; for payments or with --rate 64, or 4 with batches]
+    /// Number of clients [default: 1; for payments or a fixed rate: 64, or 4 with batches]
     #[arg(long, value_name = "COUNT", help_heading = LOAD)]
     pub(crate) clients: Option<u64>,
     /// Connections to each node, shared by the clients; not for payments [default: one per client, at most 16]
@@ -124,7 +124,7 @@ pub(crate) struct Options {
     /// Requests in flight per client; not for payments [default: 1]
     #[arg(long, value_name = "COUNT", help_heading = LOAD)]
     pub(crate) in_flight: Option<u64>,
-    /// Time in which the load grows to its full size
+    /// Time to ramp the load up
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = units::parse, help_heading = LOAD)]
     pub(crate) ramp_up: Duration,
     /// Unmeasured load after the ramp-up
@@ -210,7 +210,7 @@ pub(crate) struct Options {
 const TEMPORARY: &str = "A temporary cluster";
 const RUNNING: &str = "A running cluster";
 const LOAD: &str = "Load";
-const WORKLOADS: &str = "Options of single workloads";
+const WORKLOADS: &str = "Workload options";
 const OUTPUT: &str = "Output";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]

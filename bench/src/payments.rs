@@ -3,9 +3,9 @@
 
 use std::fmt::Write;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use drachma_bench::driver::{ABANDONED, Confirmation, FailureKind, OutcomeCounts, TIMED_OUT};
+use drachma_bench::driver::{ABANDONED, FailureKind, OutcomeCounts, TIMED_OUT};
 use drachma_bench::http::{Connection, HttpEndpoints, LEDGER, Response};
 use drachma_client::books::TxnName;
 use drachma_protocol::model::Transfer;
@@ -62,6 +62,8 @@ impl Payment {
 #[derive(Default)]
 pub(crate) struct Paid {
     pub(crate) counts: OutcomeCounts,
+    /// How many of the committed ones the API has called replays, as it does after any retry.
+    pub(crate) replays: u64,
     /// The payments that the API has reported as committed.
     pub(crate) acknowledged: Vec<PaymentKey>,
 }
@@ -71,8 +73,8 @@ struct OpenRequest {
     /// The payments without a final outcome.
     payments: Vec<Payment>,
     attempts: u32,
-    /// Why the last finished attempt has left them open.
-    last_error: Option<String>,
+    /// Why the last finished attempt left them open, and when it ended.
+    last_error: Option<(String, Instant)>,
     paid: Paid,
 }
 
@@ -127,7 +129,10 @@ impl PaymentClient {
         };
         let OpenRequest { payments, last_error, mut paid, .. } = request;
         if !payments.is_empty() {
-            paid.counts.fail(FailureKind::Unknown, last_error.as_deref().unwrap_or(cause), payments.len() as u64);
+            // An early error is not the cause if the next attempt then hung for most of the time.
+            let recent = last_error.as_ref().filter(|(_, at)| at.elapsed() < limit / 2);
+            let cause = recent.map_or(cause, |(error, _)| error);
+            paid.counts.fail(FailureKind::Unknown, cause, payments.len() as u64);
             self.move_on();
         }
         paid
@@ -143,7 +148,7 @@ impl PaymentClient {
             request.attempts += 1;
             match self.attempt(&request.payments).await {
                 Ok(results) => request.record(results),
-                Err(error) => request.last_error = Some(describe(&error)),
+                Err(error) => request.last_error = Some((describe(&error), Instant::now())),
             }
             if request.payments.is_empty() {
                 return;
@@ -203,12 +208,13 @@ impl OpenRequest {
         for (payment, result) in std::mem::take(&mut self.payments).into_iter().zip(results) {
             match result.status {
                 201 => {
-                    counts.commit(Confirmation::of(result.replayed, self.attempts));
+                    counts.committed += 1;
+                    self.paid.replays += u64::from(result.replayed);
                     self.paid.acknowledged.push(payment.key);
                 }
                 402 | 422 => counts.fail(FailureKind::Rejected, result.cause(), 1),
                 408 | 429 | 500.. => {
-                    self.last_error = Some(result.cause());
+                    self.last_error = Some((result.cause(), Instant::now()));
                     self.payments.push(payment);
                 }
                 // An earlier attempt may have committed.
@@ -266,15 +272,15 @@ mod tests {
             result(403, "denied"),
         ]);
         let counts = &request.paid.counts;
-        assert_eq!((counts.committed, counts.replayed, counts.rejected, counts.refused), (1, 1, 1, 1));
+        assert_eq!((counts.committed, request.paid.replays, counts.rejected, counts.refused), (2, 1, 1, 1));
         let causes: Vec<&str> = counts.failures.iter().map(|failure| failure.cause.as_str()).collect();
         assert_eq!(causes, ["frozen", "denied"]);
         assert_eq!(request.payments.iter().map(|payment| payment.key.0).collect::<Vec<_>>(), [3]);
-        assert_eq!(request.last_error.as_deref(), Some("unavailable"));
+        assert!(request.last_error.as_ref().is_some_and(|(cause, _)| cause == "unavailable"));
 
         request.attempts = 2;
         request.record(vec![replay]);
-        assert_eq!((request.paid.counts.committed, request.paid.acknowledged.len()), (2, 3));
+        assert_eq!((request.paid.counts.committed, request.paid.acknowledged.len()), (3, 3));
     }
 
     #[test]

@@ -15,10 +15,8 @@ use crate::options::{Options, Workload};
 use crate::stats::{Point, Stats};
 
 /// The points of a latency curve, as far as there are enough requests for them.
-const PERCENTILES: [f64; 18] = [
-    1.0, 25.0, 50.0, 75.0, 85.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995, 99.9975,
-    99.999,
-];
+const PERCENTILES: [f64; 15] =
+    [1.0, 25.0, 50.0, 75.0, 85.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99];
 
 /// The file that `--json` writes.
 #[derive(Deserialize, Serialize)]

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use drachma::cli::exit::{Exit, Failure, Outcome};
-use drachma::cli::output::{check_writable, grouped, line, remark, significant};
+use drachma::cli::exit::{Failure, Outcome};
+use drachma::cli::output::{check_all_writable, grouped, line, remark, significant, write_file, write_report};
 use drachma::cli::progress::Progress;
-use drachma::id;
+use drachma::id::random_seed;
 use drachma_admin::audit::{self, AuditReport, SETTLE_TIMEOUT};
 use drachma_bench::driver::{DataError, WorkloadDriver, cause_of};
 use drachma_bench::http::HttpEndpoints;
@@ -20,7 +20,7 @@ use crate::clients::{Clients, Target, select_workload};
 use crate::cluster::{BALANCE, Cluster, RIGHTS_HINT, check_rights, ensure_accounts};
 use crate::conditions::{Host, ObservedCluster};
 use crate::cost::{Cost, UsageSnapshot, process_usage};
-use crate::interrupt::Interrupts;
+use crate::interrupt::{Interrupts, interrupted};
 use crate::options::{Options, Plan, Workload};
 use crate::page;
 use crate::result::{Figures, Load, ResultFile, RunResult, worst_exit};
@@ -33,6 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The curves get a point at this interval. In a long measurement it grows, so that they keep to this number.
 const POINT_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_POINTS: u32 = 240;
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the clients get to finish after an interrupt.
 const SHORT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const PRELOAD_CONCURRENCY: usize = 4;
@@ -43,13 +44,7 @@ const PRELOAD_CONCURRENCY: usize = 4;
 /// If the options are invalid, there is no cluster, or it refuses the load. The measurements so far are still reported.
 pub(crate) async fn main(options: &Options) -> Outcome {
     let plans = options.plans().map_err(Failure::usage)?;
-    let files: Vec<_> = [&options.html, &options.json, &options.history].into_iter().flatten().collect();
-    for (index, file) in files.iter().enumerate() {
-        check_writable(file)?;
-        if files[..index].contains(file) {
-            return Err(Failure::usage(format!("two options would write {}; give each its own file", file.display())));
-        }
-    }
+    check_all_writable([&options.html, &options.json, &options.history].into_iter().flatten())?;
     let mut runs = Vec::new();
     let measured = measure_all(options, plans, &mut runs).await;
     let saved = save(options, &runs);
@@ -63,10 +58,9 @@ fn save(options: &Options, runs: &[RunResult]) -> Result<(), Failure> {
         return Ok(());
     }
     let json = serde_json::to_string(&ResultFile::new(runs)).map_err(Failure::failed)? + "\n";
-    let saved = options.json.iter().try_for_each(|path| page::write(path, &json));
+    let saved = options.json.iter().try_for_each(|path| write_file(path, &json));
     if let Some(path) = &options.html {
-        page::write(path, &page::load_report(runs))?;
-        remark(format!("The report is in {}", path.display()));
+        write_report(path, &page::load_report(runs))?;
     }
     saved
 }
@@ -95,18 +89,9 @@ async fn measure_all(options: &Options, plans: Vec<Plan>, runs: &mut Vec<RunResu
     Ok(())
 }
 
-/// A seed that is short enough to type.
-pub(crate) fn random_seed() -> Result<u64, Failure> {
-    Ok(u64::from(id::random()? as u32))
-}
-
-fn interrupted() -> Failure {
-    Failure { exit: Exit::Interrupted, ..Failure::failed("interrupted before the load began") }
-}
-
 fn refused(options: &Options, run: &RunResult) -> Failure {
     let failures = summary::failures(&run.figures.outcomes);
-    Failure::failed(format!("the measurement has stopped, because the cluster refuses its requests: {failures}")).hint(
+    Failure::failed(format!("the measurement stopped because the cluster refused requests: {failures}")).hint(
         match options.workload {
             Workload::Payments => "the token's user needs the role `manager`, as the owner has; see --token-file",
             _ => RIGHTS_HINT,
@@ -212,7 +197,10 @@ impl Bench {
         let connecting =
             async { (self.connect(&options).await, ObservedCluster::of(&self.cluster, &self.client).await) };
         let (target, cluster) = interrupts.run(connecting).await.ok_or_else(interrupted)?;
-        let driver = Arc::new(WorkloadDriver::new(select_workload(&options), &self.client));
+        let driver = WorkloadDriver::new(select_workload(&options), &self.client);
+        let is_new_cluster = options.embedded && options.data.is_none();
+        let driver =
+            Arc::new(if options.seed.is_some() && !is_new_cluster { driver.with_repeated_ids() } else { driver });
         let mut load = RunningLoad::new(&options, label, Clients::start(&options, seed, &driver, &target?));
 
         let per_operation = interrupts.run(load.measure(&self.client)).await;
@@ -317,6 +305,7 @@ struct RunningLoad<'a> {
     started_at: Instant,
     point_interval: Duration,
     next_point: Instant,
+    next_progress: Instant,
     generator: GeneratorLoad,
 }
 
@@ -331,8 +320,19 @@ impl<'a> RunningLoad<'a> {
         };
         let started_at = Instant::now();
         let next_point = started_at + point_interval;
+        let next_progress = started_at + PROGRESS_INTERVAL;
         let generator = GeneratorLoad::default();
-        RunningLoad { options, label, clients, progress, started_at, point_interval, next_point, generator }
+        RunningLoad {
+            options,
+            label,
+            clients,
+            progress,
+            started_at,
+            point_interval,
+            next_point,
+            next_progress,
+            generator,
+        }
     }
 
     /// Runs the ramp-up, the warm-up and the measurement, unless the cluster refuses a request. Returns the resources
@@ -400,18 +400,21 @@ impl<'a> RunningLoad<'a> {
         self.show(phase);
     }
 
-    /// Adds a point to the curves if it is time, and shows it.
+    /// Adds a point to the curves, and updates the progress line, if it is time.
     fn show(&mut self, phase: &str) {
         let now = Instant::now();
-        if now < self.next_point {
-            return;
-        }
-        // After a pause, the missed points are skipped.
-        while self.next_point <= now + self.point_interval / 2 {
-            self.next_point += self.point_interval;
-        }
         let mut stats = self.clients.stats();
-        let state = summary::progress_line(&stats.point(now), stats.silence(now));
-        self.progress.draw(now - self.started_at, |_| format!("{}{phase}{state}", self.label));
+        if now >= self.next_point {
+            stats.point(now);
+            // After a pause, the missed points are skipped.
+            while self.next_point <= now + self.point_interval / 2 {
+                self.next_point += self.point_interval;
+            }
+        }
+        if now >= self.next_progress {
+            self.next_progress = now + PROGRESS_INTERVAL;
+            let state = summary::progress_line(&stats.progress(now), stats.silence(now));
+            self.progress.draw(now - self.started_at, |_| format!("{}{phase}{state}", self.label));
+        }
     }
 }

@@ -64,7 +64,9 @@ pub(crate) struct Stats {
     /// The longest time without a final response.
     pub(crate) longest_gap: Duration,
     last_response: Instant,
+    /// The open intervals of the curves, and of the progress line.
     recent: SinceLastPoint,
+    recent_progress: SinceLastPoint,
     /// The first response that cannot be correct.
     pub(crate) violation: Option<String>,
     acknowledged: Sample,
@@ -109,6 +111,17 @@ impl SinceLastPoint {
     fn new(since: Instant) -> SinceLastPoint {
         SinceLastPoint { since, counts: OutcomeCounts::default(), latencies: histogram() }
     }
+
+    /// Ends the interval, and begins the next. The point's time counts from `start`.
+    fn take(&mut self, start: Instant, now: Instant) -> Point {
+        let SinceLastPoint { since, counts, latencies } = std::mem::replace(self, SinceLastPoint::new(now));
+        let latency = (!latencies.is_empty()).then(|| PointLatency {
+            p50: latencies.value_at_quantile(0.5),
+            p99: latencies.value_at_quantile(0.99),
+            max: latencies.max(),
+        });
+        Point { at: now - start, length: now - since, counts, latency }
+    }
 }
 
 impl Stats {
@@ -126,6 +139,7 @@ impl Stats {
             longest_gap: Duration::ZERO,
             last_response: now,
             recent: SinceLastPoint::new(now),
+            recent_progress: SinceLastPoint::new(now),
             violation: None,
             acknowledged: Sample::default(),
             transfers: None,
@@ -185,7 +199,9 @@ impl Stats {
     /// Adds a request that was `due` at some time, and has ended `now`.
     pub(crate) fn add(&mut self, done: CompletedOperation, due: Instant, now: Instant) {
         // The checks need everything that has happened, also outside the measurement.
-        self.violation = self.violation.take().or(done.violation);
+        if self.violation.is_none() {
+            self.violation.clone_from(&done.violation);
+        }
         for (transfer, outcome) in done.observed.iter().flat_map(|observed| observed.transfers()) {
             if outcome == Some(Outcome::Committed) {
                 self.acknowledge(|| *transfer);
@@ -194,7 +210,7 @@ impl Stats {
                 all.push((*transfer, outcome));
             }
         }
-        if done.kind == OperationKind::Setup && done.counts.failed() == 0 {
+        if done.is_successful_setup() {
             return;
         }
         self.record(RequestClass { kind: done.kind, groups: done.groups }, &done.counts, now - due, 1);
@@ -213,8 +229,10 @@ impl Stats {
     }
 
     fn record(&mut self, class: RequestClass, counts: &OutcomeCounts, latency: Duration, requests: u64) {
-        self.recent.counts.add(counts);
-        self.recent.latencies.saturating_record_n(micros(latency), requests);
+        for recent in [&mut self.recent, &mut self.recent_progress] {
+            recent.counts.add(counts);
+            recent.latencies.saturating_record_n(micros(latency), requests);
+        }
         // The warm-up shows in the progress line, but not in the results.
         if self.began.is_none() {
             self.counts_before.add(counts);
@@ -233,32 +251,16 @@ impl Stats {
         }
     }
 
-    /// Ends the current interval, and returns its results.
-    pub(crate) fn point(&mut self, now: Instant) -> Point {
-        let SinceLastPoint { since, counts, latencies } = std::mem::replace(&mut self.recent, SinceLastPoint::new(now));
-        let latency = (!latencies.is_empty()).then(|| PointLatency {
-            p50: latencies.value_at_quantile(0.5),
-            p99: latencies.value_at_quantile(0.99),
-            max: latencies.max(),
-        });
-        let point = Point { at: now - self.began.unwrap_or(now), length: now - since, counts, latency };
-        if self.began.is_some() {
-            self.points.push(point.clone());
+    /// Ends the current interval of the curves. That of the warm-up is discarded.
+    pub(crate) fn point(&mut self, now: Instant) {
+        if let Some(began) = self.began {
+            self.points.push(self.recent.take(began, now));
         }
-        point
     }
 
-    /// Stops counting replays after a retry as committed, if any first attempt has met a replay. The run then repeats
-    /// the ids of an earlier one.
-    pub(crate) fn settle_replays(&mut self) {
-        if self.counts.replayed + self.counts_before.replayed == 0 {
-            return;
-        }
-        self.counts.distrust_replays();
-        self.counts_within.distrust_replays();
-        for point in &mut self.points {
-            point.counts.distrust_replays();
-        }
+    /// The results since the last call.
+    pub(crate) fn progress(&mut self, now: Instant) -> Point {
+        self.recent_progress.take(now, now)
     }
 
     /// Operations that were answered `committed`: all of them, or a sample if there are very many.
@@ -294,7 +296,7 @@ pub(crate) fn histogram() -> Histogram<u64> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_bench::driver::{Confirmation, TIMED_OUT};
+    use drachma_bench::driver::TIMED_OUT;
     use drachma_protocol::ids::TransferId;
 
     use super::*;
@@ -352,21 +354,8 @@ mod tests {
     fn an_interval_without_a_response_has_no_latency() {
         let (mut stats, at) = stats();
         stats.begin(at(0));
-        assert!(stats.point(at(1)).latency.is_none());
-    }
-
-    #[test]
-    fn a_replay_after_a_retry_is_committed_unless_the_run_repeats_ids() {
-        for (first, committed) in [(Confirmation::Fresh, 2), (Confirmation::Replay, 0)] {
-            let (mut stats, at) = stats();
-            stats.begin(at(0));
-            stats.add(transfer(|counts| counts.commit(Confirmation::ReplayAfterRetry)), at(0), at(1));
-            stats.add(transfer(|counts| counts.commit(first)), at(1), at(2));
-            stats.end(at(2));
-            stats.settle_replays();
-            let counted = [&stats.counts, &stats.counts_within, &stats.points[0].counts].map(OutcomeCounts::done);
-            assert_eq!((counted, stats.counts.all()), ([committed; 3], 2));
-        }
+        stats.point(at(1));
+        assert!(stats.points[0].latency.is_none());
     }
 
     #[test]

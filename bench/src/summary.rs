@@ -39,8 +39,9 @@ pub(crate) fn setup_warnings(cluster: &ObservedCluster, host: &Host) -> Vec<Stri
         (false, false) => None,
     };
     if let Some(unoptimised) = unoptimised {
-        warnings
-            .push(format!("{unoptimised}, and several times slower. Build with `cargo build --release --workspace`."));
+        warnings.push(format!(
+            "{unoptimised}. A release build is several times faster: `cargo build --release --workspace`."
+        ));
     }
     if cluster.is_in_memory {
         warnings.push("The data was in memory, where a sync costs nothing. Put it on a disk with `--data`.".to_owned());
@@ -82,7 +83,8 @@ pub(crate) fn load_warnings(options: &Options, stats: &Stats, generator: Generat
     let counts = &stats.counts;
     if counts.replayed > 0 {
         warnings.push(format!(
-            "{} moved nothing, because the cluster already had their ids. Use another `--seed`, or none.",
+            "{} moved nothing, because the cluster already had their ids. They are retries, perhaps of an earlier run: \
+             use another `--seed`, or none.",
             count(grouped(counts.replayed), "operation")
         ));
     }

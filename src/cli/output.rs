@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use drachma_formats::date;
@@ -126,10 +126,46 @@ pub fn check_writable(path: &Path) -> Result<(), Failure> {
         Err(_) if path.is_symlink() => Ok(()),
         Err(_) => File::create_new(path).and_then(|_| fs::remove_file(path)),
     };
-    checked.map_err(|error| {
-        Failure::usage(format!("cannot write {}: {error}", path.display()))
-            .hint("name a file in a directory that exists, and that you may write to")
-    })
+    checked.map_err(|error| cannot_write(path, &error).hint("name a file in a directory that you may write to"))
+}
+
+/// Like [`check_writable`], for all files of a command.
+///
+/// # Errors
+/// Also if two of them are the same.
+pub fn check_all_writable<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<(), Failure> {
+    let mut seen = Vec::new();
+    for path in paths {
+        check_writable(path)?;
+        if seen.contains(&path) {
+            return Err(Failure::usage(format!("two options would write {}; give each its own file", path.display())));
+        }
+        seen.push(path);
+    }
+    Ok(())
+}
+
+/// The failure to write a file that an option names.
+pub fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot write {}: {error}", path.display()))
+}
+
+/// Writes a file that an option names.
+///
+/// # Errors
+/// If that fails.
+pub fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
+    fs::write(path, text).map_err(|error| cannot_write(path, &error))
+}
+
+/// Writes a report, and says where it is.
+///
+/// # Errors
+/// If writing fails.
+pub fn write_report(path: &Path, page: &str) -> Result<(), Failure> {
+    write_file(path, page)?;
+    remark(format!("Wrote the report to {}", path.display()));
+    Ok(())
 }
 
 /// Formats a value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.

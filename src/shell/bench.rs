@@ -62,7 +62,7 @@ pub(super) async fn bench(context: &Context, run: Option<&PausedRun<'_>>) -> Out
     for (kind, request, pairs) in kinds {
         let measurement = measure(context, request, pairs).await;
         for (cause, count) in &measurement.failures {
-            output::remark(format!("{kind}: {count} ended as {cause}, which stopped their clients"));
+            output::remark(format!("{kind}: {count} failed ({cause}); their clients stopped"));
             exit = Exit::Unavailable;
         }
         rows.push(measurement.row(context.format, kind));

@@ -80,6 +80,11 @@ impl Dispatcher {
                 self.run_interruptibly(&globals, async |context| bench(context, run.as_ref()).await).await
             }
             (Command::Bench(args), _) => self.run_process(&mut load_generator(&globals, &args.arguments)?).await,
+            (Command::Chaos(_), _) => {
+                // A script has a cluster of its own, and refuses the options that point to the shell's.
+                let own = Globals { config: globals.config.clone(), output: globals.output, ..Globals::default() };
+                self.run_process(this_program()?.args(own.arguments()).args(words)).await
+            }
             (command, Some(PausedRun { embedded: Some(cluster), .. })) if controls_nodes(&command) => {
                 // The old connection would retry a restarted node only after a pause.
                 self.connection = None;

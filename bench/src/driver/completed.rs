@@ -89,7 +89,7 @@ pub struct OutcomeCounts {
     pub held: u64,
     /// Reads with a response.
     pub read: u64,
-    /// Writes that had committed before they were sent, under the same id, and so moved nothing.
+    /// Writes whose ids an earlier run may have used, and that the cluster reported as committed before.
     pub replayed: u64,
     pub rejected: u64,
     pub refused: u64,
@@ -99,9 +99,6 @@ pub struct OutcomeCounts {
     pub failures: Vec<FailureCount>,
     /// How often an operation was sent again.
     pub retries: u64,
-    /// Those of the `committed` whose retry got a replay, presumably of their own first attempt.
-    #[serde(skip)]
-    pub replayed_retries: u64,
 }
 
 impl OutcomeCounts {
@@ -116,18 +113,6 @@ impl OutcomeCounts {
 
     pub fn failed(&self) -> u64 {
         self.rejected + self.refused + self.unknown + self.unsent
-    }
-
-    /// Counts a write that the cluster has reported as committed.
-    pub fn commit(&mut self, confirmation: Confirmation) {
-        match confirmation {
-            Confirmation::Fresh => self.committed += 1,
-            Confirmation::Replay => self.replayed += 1,
-            Confirmation::ReplayAfterRetry => {
-                self.committed += 1;
-                self.replayed_retries += 1;
-            }
-        }
     }
 
     pub fn fail(&mut self, outcome: FailureKind, cause: impl Display, count: u64) {
@@ -150,36 +135,8 @@ impl OutcomeCounts {
         self.read += other.read;
         self.replayed += other.replayed;
         self.retries += other.retries;
-        self.replayed_retries += other.replayed_retries;
         for FailureCount { outcome, cause, count } in &other.failures {
             self.fail(*outcome, cause, *count);
-        }
-    }
-
-    /// Stops counting replays after a retry as committed. If a run repeats the ids of an earlier one, they prove
-    /// nothing.
-    pub fn distrust_replays(&mut self) {
-        self.committed -= self.replayed_retries;
-        self.replayed += std::mem::take(&mut self.replayed_retries);
-    }
-}
-
-/// How the cluster has reported a write as committed.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Confirmation {
-    Fresh,
-    /// The first attempt found the write committed.
-    Replay,
-    /// A later attempt did.
-    ReplayAfterRetry,
-}
-
-impl Confirmation {
-    pub fn of(is_replayed: bool, attempts: u32) -> Confirmation {
-        match (is_replayed, attempts) {
-            (false, _) => Confirmation::Fresh,
-            (true, 0 | 1) => Confirmation::Replay,
-            (true, _) => Confirmation::ReplayAfterRetry,
         }
     }
 }
@@ -196,4 +153,11 @@ pub struct CompletedOperation {
     pub observed: Option<Observation>,
     /// Why its result is wrong, if it is.
     pub violation: Option<WorkloadError>,
+}
+
+impl CompletedOperation {
+    /// Whether it has only prepared the workload, and so does not count.
+    pub fn is_successful_setup(&self) -> bool {
+        self.kind == OperationKind::Setup && self.counts.failed() == 0
+    }
 }

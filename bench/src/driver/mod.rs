@@ -21,7 +21,7 @@ use drachma_workload::transfer::HOLD_CODE;
 use drachma_workload::{Answer, Observation, Operation, Workload};
 
 pub use completed::{
-    ABANDONED, CompletedOperation, Confirmation, FailureCount, FailureKind, OperationKind, OutcomeCounts, TIMED_OUT,
+    ABANDONED, CompletedOperation, FailureCount, FailureKind, OperationKind, OutcomeCounts, TIMED_OUT,
 };
 pub use setup::DataError;
 
@@ -37,6 +37,7 @@ pub struct WorkloadDriver {
     map: ShardMap,
     groups: usize,
     has_moved_accounts: bool,
+    may_repeat_ids: bool,
 }
 
 impl WorkloadDriver {
@@ -47,7 +48,19 @@ impl WorkloadDriver {
             groups: map.groups.len(),
             has_moved_accounts: map.map.moved_account_count() > 0,
             map: map.map,
+            may_repeat_ids: false,
         }
+    }
+
+    /// For a run whose ids an earlier one may have used. Its replays then do not count as committed. In other runs, a
+    /// replay is the response to a retry of the run's own write.
+    #[must_use]
+    pub fn with_repeated_ids(self) -> WorkloadDriver {
+        WorkloadDriver { may_repeat_ids: true, ..self }
+    }
+
+    pub fn may_repeat_ids(&self) -> bool {
+        self.may_repeat_ids
     }
 
     pub fn workload(&self) -> &WorkloadSpec {
@@ -96,7 +109,7 @@ impl WorkloadDriver {
         let mut counts = OutcomeCounts::default();
         let answer = tokio::select! {
             biased;
-            answer = execute(client, &operation, timeout, &mut counts) => answer,
+            answer = self.execute(client, &operation, timeout, &mut counts) => answer,
             () = abandon => {
                 counts.fail(FailureKind::Unknown, ABANDONED, operations_in(&operation));
                 Answer::Unknown
@@ -131,7 +144,7 @@ impl WorkloadDriver {
         let mut counts = OutcomeCounts::default();
         let result = tokio::select! {
             biased;
-            result = execute_job(client, &job, timeout, &mut counts) => result,
+            result = self.execute_job(client, &job, timeout, &mut counts) => result,
             () = abandon => {
                 counts.fail(FailureKind::Unknown, ABANDONED, 1);
                 JobResult::Unknown
@@ -148,6 +161,95 @@ impl WorkloadDriver {
         };
         generator.on_result(&result);
         Some(CompletedOperation { kind, groups, latency, counts, observed: None, violation })
+    }
+
+    /// Sends an operation. It changes `counts` only once it has the result.
+    async fn execute(
+        &self,
+        client: &Client,
+        operation: &Operation,
+        timeout: Option<Duration>,
+        counts: &mut OutcomeCounts,
+    ) -> Answer {
+        // Rare cases are boxed: futures are moved, and are as large as their largest part.
+        match operation {
+            Operation::CreateAccounts(accounts) => {
+                let results = Box::pin(client.create_accounts(accounts, timeout)).await;
+                for result in &results {
+                    match result {
+                        Ok(CreateResult::Created) => counts.committed += 1,
+                        Ok(CreateResult::Exists) => counts.replayed += 1,
+                        Ok(_) => counts.fail(FailureKind::Refused, "cannot create an account", 1),
+                        Err(status) => count_failure(counts, client, *status),
+                    }
+                }
+                Answer::Created(results.into_iter().map(Result::ok).collect())
+            }
+            Operation::Transfers(transfers) => {
+                let answers = if transfers.iter().any(|transfer| transfer.code == HOLD_CODE) {
+                    Box::pin(client.linked(&with_holds(transfers), timeout)).await
+                } else {
+                    client.transfers(transfers, timeout).await
+                };
+                for (transfer, answer) in transfers.iter().zip(&answers) {
+                    counts.retries += retries(answer.attempts);
+                    match answer.status {
+                        Status::Committed if answer.replayed && self.may_repeat_ids => counts.replayed += 1,
+                        Status::Committed if transfer.code == HOLD_CODE => counts.held += 1,
+                        Status::Committed => counts.committed += 1,
+                        status => count_failure(counts, client, status),
+                    }
+                }
+                Answer::Transfers(answers.iter().map(|answer| outcome_of(answer.status)).collect())
+            }
+            Operation::Read(account) => {
+                let answer = client.read(*account, timeout).await;
+                counts.retries = retries(answer.attempts);
+                count_read(counts, client, answer.account).map_or(Answer::Unknown, Answer::Read)
+            }
+            Operation::Snapshot(accounts) => {
+                let reads: Vec<TxnOperation> = accounts.iter().map(|account| TxnOperation::Read(*account)).collect();
+                let account = |reply| match reply {
+                    Reply::Account(account) => Some(account),
+                    _ => None,
+                };
+                let read = Box::pin(client.query(&reads, timeout)).await;
+                match count_read(counts, client, read) {
+                    Some(replies) => Answer::Snapshot(replies.into_iter().map(account).collect()),
+                    None => Answer::Unknown,
+                }
+            }
+        }
+    }
+
+    /// Sends a job. It changes `counts` only once it has the result.
+    async fn execute_job(
+        &self,
+        client: &Client,
+        job: &Job,
+        timeout: Option<Duration>,
+        counts: &mut OutcomeCounts,
+    ) -> JobResult {
+        match job {
+            Job::Query(reads) => {
+                let read = client.query(reads, timeout).await;
+                count_read(counts, client, read).map_or(JobResult::Unknown, JobResult::Replies)
+            }
+            Job::Transact(transaction) => {
+                let answer = client.transact(transaction, timeout).await;
+                counts.retries = retries(answer.attempts);
+                match answer.status {
+                    Status::Committed if answer.replayed && self.may_repeat_ids => counts.replayed += 1,
+                    Status::Committed => counts.committed += 1,
+                    status => count_failure(counts, client, status),
+                }
+                match outcome_of(answer.status) {
+                    Some(Outcome::Committed) => JobResult::Replies(answer.replies.unwrap_or_default()),
+                    Some(Outcome::Rejected(reason)) => JobResult::Rejected(reason),
+                    None => JobResult::Unknown,
+                }
+            }
+        }
     }
 
     fn kind_of(&self, operation: &Operation) -> OperationKind {
@@ -199,89 +301,6 @@ fn operations_in(operation: &Operation) -> u64 {
         Operation::CreateAccounts(accounts) => accounts.len() as u64,
         Operation::Transfers(transfers) => transfers.len() as u64,
         Operation::Read(_) | Operation::Snapshot(_) => 1,
-    }
-}
-
-/// Sends an operation. It changes `counts` only once it has the result.
-async fn execute(
-    client: &Client,
-    operation: &Operation,
-    timeout: Option<Duration>,
-    counts: &mut OutcomeCounts,
-) -> Answer {
-    // Rare cases are boxed: futures are moved, and are as large as their largest part.
-    match operation {
-        Operation::CreateAccounts(accounts) => {
-            let results = Box::pin(client.create_accounts(accounts, timeout)).await;
-            for result in &results {
-                match result {
-                    Ok(CreateResult::Created) => counts.commit(Confirmation::Fresh),
-                    Ok(CreateResult::Exists) => counts.commit(Confirmation::Replay),
-                    Ok(_) => counts.fail(FailureKind::Refused, "cannot create an account", 1),
-                    Err(status) => count_failure(counts, client, *status),
-                }
-            }
-            Answer::Created(results.into_iter().map(Result::ok).collect())
-        }
-        Operation::Transfers(transfers) => {
-            let answers = if transfers.iter().any(|transfer| transfer.code == HOLD_CODE) {
-                Box::pin(client.linked(&with_holds(transfers), timeout)).await
-            } else {
-                client.transfers(transfers, timeout).await
-            };
-            for (transfer, answer) in transfers.iter().zip(&answers) {
-                counts.retries += retries(answer.attempts);
-                let confirmation = Confirmation::of(answer.replayed, answer.attempts);
-                match answer.status {
-                    Status::Committed if transfer.code == HOLD_CODE && confirmation != Confirmation::Replay => {
-                        counts.held += 1;
-                    }
-                    Status::Committed => counts.commit(confirmation),
-                    status => count_failure(counts, client, status),
-                }
-            }
-            Answer::Transfers(answers.iter().map(|answer| outcome_of(answer.status)).collect())
-        }
-        Operation::Read(account) => {
-            let answer = client.read(*account, timeout).await;
-            counts.retries = retries(answer.attempts);
-            count_read(counts, client, answer.account).map_or(Answer::Unknown, Answer::Read)
-        }
-        Operation::Snapshot(accounts) => {
-            let reads: Vec<TxnOperation> = accounts.iter().map(|account| TxnOperation::Read(*account)).collect();
-            let account = |reply| match reply {
-                Reply::Account(account) => Some(account),
-                _ => None,
-            };
-            let read = Box::pin(client.query(&reads, timeout)).await;
-            match count_read(counts, client, read) {
-                Some(replies) => Answer::Snapshot(replies.into_iter().map(account).collect()),
-                None => Answer::Unknown,
-            }
-        }
-    }
-}
-
-/// Sends a job. It changes `counts` only once it has the result.
-async fn execute_job(client: &Client, job: &Job, timeout: Option<Duration>, counts: &mut OutcomeCounts) -> JobResult {
-    match job {
-        Job::Query(reads) => {
-            let read = client.query(reads, timeout).await;
-            count_read(counts, client, read).map_or(JobResult::Unknown, JobResult::Replies)
-        }
-        Job::Transact(transaction) => {
-            let answer = client.transact(transaction, timeout).await;
-            counts.retries = retries(answer.attempts);
-            match answer.status {
-                Status::Committed => counts.commit(Confirmation::of(answer.replayed, answer.attempts)),
-                status => count_failure(counts, client, status),
-            }
-            match outcome_of(answer.status) {
-                Some(Outcome::Committed) => JobResult::Replies(answer.replies.unwrap_or_default()),
-                Some(Outcome::Rejected(reason)) => JobResult::Rejected(reason),
-                None => JobResult::Unknown,
-            }
-        }
     }
 }
 

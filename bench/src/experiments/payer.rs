@@ -145,10 +145,10 @@ impl Payer {
     async fn pay_over_http(&mut self) -> Result<(), Failure> {
         let pair = (self.draw)(&mut self.rng);
         let client = self.http.as_mut().expect("this kind of payer has a client");
-        let Paid { counts, acknowledged } = client.pay(&[pair], pending()).await;
+        let Paid { counts, acknowledged, .. } = client.pay(&[pair], pending()).await;
         self.retries += counts.retries;
         let [key] = acknowledged[..] else {
-            return Err(Failure::failed(format!("a payment has failed: {}", summary::failures(&counts))));
+            return Err(Failure::failed(format!("a payment failed: {}", summary::failures(&counts))));
         };
         if self.rng.next_u128().is_multiple_of(AUDIT_ONE_IN) {
             self.acknowledged.push(key.for_audit(&self.books.client().map().map));
@@ -166,7 +166,7 @@ impl Payer {
         self.retries += u64::from(answer.attempts.saturating_sub(1));
         match answer.status {
             Status::Committed => Ok(()),
-            status => Err(Failure::failed(format!("a transfer has failed: {}", cause_of(self.books.client(), status)))),
+            status => Err(Failure::failed(format!("a transfer failed: {}", cause_of(self.books.client(), status)))),
         }
     }
 

@@ -3,19 +3,19 @@
 import { bars } from './chart.js';
 import { h } from './dom.js';
 import { plural, rounded, unique } from './format.js';
-import { data, show } from './offline.js';
-import { conditions, notices, rateText, sentence, timeText, top } from './parts.js';
+import { data, sentence, show, timeText } from './offline.js';
+import { conditions, endedEarly, notices, rateText, top } from './parts.js';
 import { banner, card, table } from './ui.js';
 
 const { rows, first } = data;
 const networks = unique(rows.map(row => row.network));
 
 function verdict() {
-  const gains = rows.filter(row => row.mode === 'both').map(row => `${rounded(row.gain)} times with ${row.network.replace(/^\d/, 'a $&')}`);
-  const headline = gains.length > 0 ? `Together they multiply throughput ${gains.join(', and ')}` : 'The experiment is incomplete';
-  const runs = unique(rows.map(row => row.runs)).sort().join(' or ');
-  const basis = runs === '1' ? 'Each figure is from one run.' : `Each figure is the median of ${runs} runs.`;
-  return banner(rows.length === 8 ? 'good' : 'warn', headline, `${basis} The audit was clean after each.`);
+  if (data.failure) return endedEarly(data.failure);
+  const [local, remote] = rows.filter(row => row.mode === 'both');
+  const headline = `Together they raise throughput ${rounded(local.gain)} times without delay, and ${rounded(remote.gain)} times with a ${remote.network}`;
+  const basis = local.runs === 1 ? 'Each figure is from one run.' : `Each figure is the median of ${local.runs} runs.`;
+  return banner('good', headline, `${basis} The audit was clean after each.`);
 }
 
 function throughput(network) {

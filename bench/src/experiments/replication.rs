@@ -8,17 +8,18 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use drachma::cli::exit::{Exit, Failure, Outcome};
-use drachma::cli::output::{self, Cell, check_writable, latency, line, remark, significant};
+use drachma::cli::output::{self, Cell, check_writable, latency, line, significant, write_report};
+use drachma::id::random_seed;
 use drachma_config::TlsMode;
 use drachma_formats::units;
 use serde_json::{Value, json};
 
 use super::spread::median;
 use crate::cluster::{BY_HASH, Cluster, configuration};
-use crate::interrupt::Interrupts;
+use crate::interrupt::{Interrupts, interrupted};
 use crate::options::{Options, Plan};
 use crate::result::RunResult;
-use crate::run::{Bench, random_seed};
+use crate::run::Bench;
 use crate::{page, summary};
 
 const REPLICAS: u64 = 3;
@@ -42,7 +43,7 @@ pub(crate) struct ReplicationOptions {
     /// The round trip between the nodes in the second half of the runs
     #[arg(long, default_value = "10ms", value_name = "DURATION", value_parser = units::parse)]
     round_trip: Duration,
-    /// Duration of each measurement, which follows a third as much warm-up
+    /// Duration of each measurement, after a warm-up of a third of that time
     #[arg(long, default_value = "3s", value_parser = units::parse)]
     duration: Duration,
     /// Runs of each configuration; the results are their medians
@@ -117,13 +118,15 @@ pub(crate) async fn measure(options: &ReplicationOptions) -> Outcome {
     let measured = measure_rounds(options.rounds, &load, &mut rows).await;
     rows.retain(|row| !row.runs.is_empty());
     if !rows.is_empty() {
-        line(text(&rows))?;
+        let failure = measured.as_ref().err();
+        // Neither output is lost because the other cannot be written.
+        let printed = line(text(&rows, failure));
         if let Some(path) = &options.html {
-            page::write(path, &page(&rows))?;
-            remark(format!("The report is in {}", path.display()));
+            write_report(path, &page(&rows, failure))?;
         }
+        printed?;
     }
-    measured
+    measured.map(|()| Exit::Done)
 }
 
 impl ReplicationOptions {
@@ -140,28 +143,25 @@ impl ReplicationOptions {
 }
 
 /// The configurations take turns, so that a machine whose speed drifts affects all of them.
-async fn measure_rounds(rounds: u64, load: &Options, rows: &mut [Row]) -> Outcome {
+async fn measure_rounds(rounds: u64, load: &Options, rows: &mut [Row]) -> Result<(), Failure> {
     let mut interrupts = Interrupts::listen()?;
     for round in 1..=rounds {
         for row in &mut *rows {
             let name = format!("{}, {}", row.mode.name, row.network());
             let seed = random_seed()?;
-            let Some(bench) = interrupts.run(start(row, load, seed)).await else { return Ok(Exit::Interrupted) };
+            let bench = interrupts.run(start(row, load, seed)).await.ok_or_else(interrupted)??;
             let label = format!("round {round} of {rounds}, {name}: ");
-            let run = bench?.measure(Plan { name, options: load.clone() }, seed, &label, &mut interrupts).await?;
+            let run = bench.measure(Plan { name, options: load.clone() }, seed, &label, &mut interrupts).await?;
             match run.exit() {
                 Exit::Done => row.runs.push(run),
-                Exit::Interrupted => return Ok(Exit::Interrupted),
+                Exit::Interrupted => return Err(interrupted()),
                 exit => {
-                    return Err(Failure {
-                        exit,
-                        ..Failure::failed(format!("a run has failed:\n{}", summary::text(&run)))
-                    });
+                    return Err(Failure { exit, ..Failure::failed(format!("a run failed:\n{}", summary::text(&run))) });
                 }
             }
         }
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 async fn start(row: &Row, load: &Options, seed: u64) -> Result<Bench, Failure> {
@@ -192,7 +192,7 @@ fn warnings(rows: &[Row]) -> Vec<String> {
     warnings
 }
 
-fn text(rows: &[Row]) -> String {
+fn text(rows: &[Row], failure: Option<&Failure>) -> String {
     let mut cells = Vec::new();
     for row in rows {
         let figures = [
@@ -211,13 +211,15 @@ fn text(rows: &[Row]) -> String {
         format!("single transfers: {}", summary::describe_load(&first.load)),
         format!("on {}\n", first.cluster.describe()),
         output::table(&headers, &cells).trim_end().to_owned(),
-        "audit: clean after every run".to_owned(),
     ];
+    if failure.is_none() {
+        lines.push("audit: clean after every run".to_owned());
+    }
     lines.extend(warnings(rows).iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")
 }
 
-fn page(rows: &[Row]) -> String {
+fn page(rows: &[Row], failure: Option<&Failure>) -> String {
     let row = |row: &Row| {
         json!({
             "network": row.network(),
@@ -234,6 +236,7 @@ fn page(rows: &[Row]) -> String {
         "rows": rows.iter().map(row).collect::<Vec<Value>>(),
         "first": page::with_words(&rows[0].runs[0]),
         "warnings": warnings(rows),
+        "failure": failure.map(|failure| &failure.message),
     });
     page::render("Batching and pipelining", include_str!("replication.js"), &data)
 }

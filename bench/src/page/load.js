@@ -2,9 +2,9 @@
 
 import { bars, chart, roundTicks } from './chart.js';
 import { h } from './dom.js';
-import { compact, count, latency, plural, rounded, sum, unique, words } from './format.js';
-import { data, show } from './offline.js';
-import { conditions, notices, rateText, sentence, timeText, top } from './parts.js';
+import { compact, count, plural, rounded, sum, unique, words } from './format.js';
+import { data, secondsText, sentence, show, timeFigure, timeText } from './offline.js';
+import { conditions, notices, rateText, top } from './parts.js';
 import { badge, banner, card, choice, figures, table } from './ui.js';
 
 const AUDIT_TONES = { clean: 'good', incomplete: 'warn', violated: 'bad' };
@@ -21,7 +21,6 @@ const throughput = run => run.committed_per_s + run.held_per_s + run.read_per_s;
 const unanswered = ({ outcomes }) => outcomes.unknown + outcomes.unsent + outcomes.refused;
 const failed = run => unanswered(run) + run.outcomes.rejected;
 const total = run => failed(run) + sum(['committed', 'held', 'read', 'replayed'], key => run.outcomes[key]);
-const secondsText = seconds => `${rounded(seconds)} s`;
 
 /** The latency of all requests of a run, if it has any. */
 const overall = (run, key) => (run.overall_latency_us.count > 0 ? run.overall_latency_us[key] : undefined);
@@ -43,7 +42,7 @@ function verdict() {
   const result = best.wall_s === 0 ? 'Nothing was measured' : runs.length > 1 ? `Up to ${rate} (${best.name})` : rate;
   const withAudit = wanted => runs.find(run => run.audit.verdict === wanted);
   const violated = withAudit('violated');
-  if (violated) return banner('bad', 'The audit has found an error', sentence(violated.audit.findings[0] ?? ''));
+  if (violated) return banner('bad', 'The audit found an error', sentence(violated.audit.findings[0] ?? ''));
 
   const lost = sum(runs, unanswered);
   const problems = [
@@ -65,17 +64,13 @@ function warnings() {
 }
 
 function mainFigures(run) {
-  const time = micros => {
-    const [value, unit] = micros === undefined ? [] : latency(micros);
-    return { value, unit };
-  };
   const cost = run.per_operation;
   const measured = `measured for ${secondsText(run.wall_s)}`;
   return figures([
     { label: 'Throughput', value: rounded(throughput(run)), unit: 'per second', note: run.load.rate ? `of ${count(run.load.rate)} offered` : measured },
-    { label: 'Median latency', ...time(overall(run, 'p50')), note: run.load.batch > 1 ? 'of a whole batch' : 'of a request' },
-    { label: 'Latency, p99', ...time(overall(run, 'p99')), note: overall(run, 'max') && `maximum ${timeText(overall(run, 'max'))}` },
-    { label: 'Longest pause', ...time(run.longest_gap_ms * 1000), note: 'without any response' },
+    { label: 'Median latency', ...timeFigure(overall(run, 'p50')), note: run.load.batch > 1 ? 'of a whole batch' : 'of a request' },
+    { label: 'Latency, p99', ...timeFigure(overall(run, 'p99')), note: overall(run, 'max') && `maximum ${timeText(overall(run, 'max'))}` },
+    { label: 'Longest pause', ...timeFigure(run.longest_gap_ms * 1000), note: 'without any response' },
     { label: 'Failed', value: count(failed(run)), note: `of ${plural(total(run), 'operation')}`, tone: unanswered(run) > 0 && 'warn' },
     cost && cost.nodes_cpu_us !== null && { label: 'Processor time', value: rounded(cost.nodes_cpu_us), unit: 'µs', note: 'per operation, all nodes' },
   ]);
@@ -109,7 +104,7 @@ function percentiles(curves) {
     ...curves.map(({ latencies }) => latencies.percentiles.find(it => it.percent === percent)?.us),
   }));
   const end = Math.max(position(99.9), points.at(-1)?.at ?? 0);
-  const ticks = [50, 90, 99, 99.9, 99.99, 99.999].map(percent => ({ at: position(percent), label: `p${percent}` })).filter(tick => tick.at <= end);
+  const ticks = [50, 90, 99, 99.9, 99.99].map(percent => ({ at: position(percent), label: `p${percent}` })).filter(tick => tick.at <= end + 0.01);
   return chart({
     title: 'Latency by percentile', note: 'logarithmic', axis: 'percentile', points, start: 0, end, ticks,
     when: at => `p${points.find(point => point.at === at).percent}`,
@@ -212,7 +207,7 @@ function page() {
   const option = sweptOption();
   const shared = describe => (unique(runs.map(describe)).length === 1 ? describe(runs[0]) : undefined);
   const workload = shared(run => run.load.workload);
-  const title = workload ? `Workload ${workload}${option ? `, by ${option}` : ''}` : `${runs.length} runs`;
+  const title = workload ? `Load test: ${workload}${option ? `, by ${option}` : ''}` : `${runs.length} runs`;
   const cluster = shared(run => run.words.cluster);
   const lines = [shared(run => run.words.load), cluster && `on ${cluster}`].filter(Boolean);
   return [top(title, lines), verdict(), notices(warnings()), runs.length > 1 ? several() : details(runs[0])];

@@ -1,8 +1,7 @@
 //! The reports as web pages. Each is one file with its data, which a script draws with the console's styles and charts.
 
-use std::path::Path;
-
 use drachma::cli::exit::{Exit, Failure, Outcome};
+use drachma::cli::output::write_report;
 use drachma_report::{Document, Module};
 use serde_json::{Value, json};
 
@@ -44,13 +43,8 @@ pub(crate) fn main(options: &PageOptions) -> Outcome {
     if runs.is_empty() {
         return Err(Failure::usage("these files contain no measurement"));
     }
-    write(&options.page, &load_report(&runs))?;
+    write_report(&options.page, &load_report(&runs))?;
     Ok(Exit::Done)
-}
-
-/// Writes a file; the error names it.
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    std::fs::write(path, text).map_err(|error| Failure::usage(format!("cannot write {}: {error}", path.display())))
 }
 
 /// The report of one run, or the comparison of several.

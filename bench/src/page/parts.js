@@ -1,18 +1,17 @@
 // The parts that the load generator's reports share.
 
 import { h } from './dom.js';
-import { latency, plural, rounded } from './format.js';
-import { card, facts, icon, prose } from './ui.js';
-
-export const timeText = micros => (micros === 0 ? '0 s' : latency(micros).join(' '));
+import { plural, rounded } from './format.js';
+import { sentence } from './offline.js';
+import { banner, card, facts, icon, prose } from './ui.js';
 
 export const rateText = rate => `${rounded(rate)}/s`;
-
-export const sentence = text => (/^n\d/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 
 /** The top of a report: its title, and a line for each of the `details`. */
 export const top = (title, details) => h('.heading',
   h('div', h('p.trail', 'Load report'), h('.title', h('h1', title)), details.map(text => h('p.muted', sentence(text)))));
+
+export const endedEarly = reason => banner('bad', 'The experiment ended early; these are the runs before that', sentence(reason));
 
 /** Warnings, each with its first clause in bold. */
 export const notices = warnings => warnings.map(warning => {

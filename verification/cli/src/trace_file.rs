@@ -70,7 +70,7 @@ impl TraceFile {
         let path = self.path.display();
         let written =
             if self.is_page() { fs::write(&self.path, page(run).render()) } else { self.write_text(run, command) };
-        written.map_err(|error| Failure::usage(format!("cannot write {path}: {error}")))?;
+        written.map_err(|error| output::cannot_write(&self.path, &error))?;
         match run.dropped_lines {
             0 => eprintln!("Wrote the trace to {path}"),
             omitted => eprintln!("Wrote the trace to {path}, without {omitted} events that exceeded --trace-limit"),

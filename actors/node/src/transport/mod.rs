@@ -18,8 +18,8 @@
 pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod connection;
-pub(crate) mod delay_line;
-mod duplicate_node;
+mod delay_line;
+pub(crate) mod duplicate_node;
 pub(crate) mod faults;
 pub(crate) mod handshake;
 pub(crate) mod handshake_queue;

@@ -16,13 +16,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 use drachma::cli::exit::{Exit, Failure, Outcome};
-use drachma::cli::output::{check_writable, line};
+use drachma::cli::output::{check_writable, line, write_report};
 use drachma_formats::units;
 use serde::{Deserialize, Serialize};
 
 use crate::experiments::payer::{Home, PaymentKind};
-use crate::interrupt::Interrupts;
-use crate::page;
+use crate::interrupt::{Interrupts, interrupted};
 use cgroup::ParentCgroup;
 use report::Record;
 
@@ -210,15 +209,15 @@ pub(crate) async fn measure(options: &ScaleOptions) -> Outcome {
         return interrupts.run(overload(options)).await.unwrap_or(Ok(Exit::Interrupted));
     }
     let mut records = options.results.as_deref().map(load).transpose()?.unwrap_or_default();
-    match interrupts.run(measure_rounds(options, &mut records)).await {
-        Some(Ok(())) => report(options, &records),
-        ended => {
-            if !records.is_empty() {
-                report(options, &records)?;
-            }
-            ended.transpose().map(|_| Exit::Interrupted)
-        }
+    let Err(failure) =
+        interrupts.run(measure_rounds(options, &mut records)).await.unwrap_or_else(|| Err(interrupted()))
+    else {
+        return report(options, &records, None);
+    };
+    if !records.is_empty() {
+        report(options, &records, Some(&failure))?;
     }
+    Err(failure)
 }
 
 /// Measures every setup in each round, and adds the runs to the `records`.
@@ -246,16 +245,22 @@ async fn measure_rounds(options: &ScaleOptions, records: &mut Vec<Record>) -> Re
     Ok(())
 }
 
-fn report(options: &ScaleOptions, records: &[Record]) -> Outcome {
+/// Reports the runs that succeeded, before the `failure` that ended the experiment, if any.
+fn report(options: &ScaleOptions, records: &[Record], failure: Option<&Failure>) -> Outcome {
     if records.is_empty() {
         return Err(Failure::usage("there are no runs to report; --rounds 0 needs --results with some"));
     }
-    line(report::table(records))?;
+    // Neither output is lost because the other cannot be written.
+    let printed = line(report::table(records));
     if let Some(path) = &options.html {
-        page::write(path, &report::page(records))?;
+        write_report(path, &report::page(records, failure))?;
     }
+    printed?;
     let advice = report::advice(records);
     advice.iter().try_for_each(line)?;
+    if let Some(failure) = failure {
+        return Ok(failure.exit);
+    }
     line(if advice.is_empty() {
         "The nodes were the limit in every row, and every audit was clean"
     } else {

@@ -3,8 +3,8 @@
 import { chart } from './chart.js';
 import { h } from './dom.js';
 import { plural, rounded, unique } from './format.js';
-import { data, show } from './offline.js';
-import { notices, sentence, top } from './parts.js';
+import { data, sentence, show } from './offline.js';
+import { endedEarly, notices, top } from './parts.js';
 import { badge, banner, card, table } from './ui.js';
 
 const PARTNERS = { random: 'Random partners', local: 'Local partners', communities: 'Communities, after resharding' };
@@ -16,6 +16,7 @@ const times = ratio => `${rounded(ratio)} ×`;
 const curveOf = ({ setup }) => `${setup.workload}${setup.replicas > 1 ? `, ${setup.replicas} replicas` : ''}`;
 
 function verdict() {
+  if (data.failure) return endedEarly(data.failure);
   if (saturated.length === 0) return banner('warn', 'Nothing to compare', 'No run of several groups had its nodes as the limit.');
   const best = saturated.reduce((one, other) => (other.ratio > one.ratio ? other : one));
   return banner('good', `Up to ${rounded(best.ratio)} times the throughput of one group (${best.title})`, 'Every audit was clean.');

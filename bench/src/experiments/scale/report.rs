@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use drachma::cli::exit::Failure;
 use drachma::cli::output::significant;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -136,7 +137,7 @@ pub(super) fn advice(records: &[Record]) -> Vec<String> {
 }
 
 /// The report as a web page.
-pub(super) fn page(records: &[Record]) -> String {
+pub(super) fn page(records: &[Record], failure: Option<&Failure>) -> String {
     let mut data = Vec::new();
     for (setup, row) in rows(records) {
         data.push(json!({
@@ -154,7 +155,7 @@ pub(super) fn page(records: &[Record]) -> String {
     let mut warnings =
         summary::setup_warnings(&ObservedCluster { is_debug_build, ..ObservedCluster::default() }, &host);
     warnings.extend(advice(records).iter().map(|warning| warning.trim_start_matches("warning: ").to_owned()));
-    let data = json!({ "rows": data, "warnings": warnings });
+    let data = json!({ "rows": data, "warnings": warnings, "failure": failure.map(|failure| &failure.message) });
     page::render("Throughput by number of groups", include_str!("page.js"), &data)
 }
 
@@ -185,6 +186,6 @@ mod tests {
         let expected = "warning: singles, random, 8 groups: the load generator was the limit; lower --quota";
         let records = [record(1, 100.0, 100.0), limited];
         assert_eq!(advice(&records), [expected]);
-        assert!(page(&records).contains("the load generator was the limit"));
+        assert!(page(&records, None).contains("the load generator was the limit"));
     }
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use drachma::cli::exit::Failure;
+use drachma::cli::output::write_file;
 use drachma::local::temporary_directory;
 use drachma_actors::placer::plan::reshard::{SAMPLE_LIMIT, TrafficSample, for_workload};
 use drachma_admin::audit::{self, AuditVerdict, SETTLE_TIMEOUT};
@@ -183,7 +184,7 @@ async fn partners(setup: Setup, cluster: &mut Cluster, operator: &Client) -> Res
             let plan = for_workload(&sample, &CurrentPlacement::new(operator.map().map), PLAN_LIMIT);
             let directory = temporary_directory()?;
             let file = directory.path().join("plan.txt");
-            crate::page::write(&file, &plan_file::write("", &plan.moves))?;
+            write_file(&file, &plan_file::write("", &plan.moves))?;
             cluster::output("reshard apply", cluster.spawn("reshard apply", &[&file])?).await?;
             Ok(Rc::new(move |_| draw()))
         }

@@ -10,14 +10,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// From now on, the first Ctrl-C asks the run to stop and report, and the second ends the process.
+/// From now on, the first Ctrl-C or SIGTERM asks the run to stop and report, and the second ends the process.
 pub(super) fn listen() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let mut interrupts = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
+    let mut interrupt = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
+    let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
+    let mut wait = move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+            }
+        });
+    };
     std::thread::Builder::new().spawn(move || {
-        runtime.block_on(interrupts.recv());
+        wait();
         IS_REQUESTED.store(true, Ordering::Relaxed);
-        runtime.block_on(interrupts.recv());
+        wait();
         std::process::exit(Exit::Interrupted.status().into());
     })?;
     Ok(())

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 use super::measurements::Measurements;
-use drachma_bench::driver::{CompletedOperation, OperationKind, WorkloadDriver, WorkloadError};
+use drachma_bench::driver::{CompletedOperation, WorkloadDriver, WorkloadError};
 
 /// Deadline of every second client; the others wait until each operation is final.
 const SHORT_DEADLINE: Duration = Duration::from_millis(500);
@@ -123,7 +123,7 @@ impl LoadState {
 
     fn record(&self, operation: CompletedOperation) {
         let mut observations = self.observations();
-        if operation.kind != OperationKind::Setup || operation.counts.failed() > 0 {
+        if !operation.is_successful_setup() {
             observations.measurements.record(self.began.elapsed(), operation.latency, &operation.counts);
         }
         observations.violations.extend(operation.violation);

@@ -95,9 +95,10 @@ impl Measurements {
         buckets
     }
 
-    /// The rate and the latency in the `window` before `now`, for the progress display.
+    /// The rate and the latency in the `window` before `now`, for the progress display. The operations must have been
+    /// recorded as they ended.
     pub(super) fn status_line(&self, now: Duration, window: Duration) -> String {
-        let recent = || self.samples.iter().filter(|sample| sample.ended + window > now);
+        let recent = || self.samples.iter().rev().take_while(|sample| sample.ended + window > now);
         let Some(Latencies { p50, p99, .. }) = Latencies::of(recent().map(|sample| sample.latency).collect()) else {
             return "no responses".to_owned();
         };

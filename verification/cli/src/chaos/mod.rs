@@ -141,6 +141,7 @@ pub(crate) fn example() -> String {
 /// # Errors
 /// If the script or the configuration is invalid, or the cluster does not start.
 pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
+    refuse_other_clusters(globals)?;
     let built_in = |more: &str| Settings::parse(&format!("{CLUSTER}{more}"), "the built-in cluster for chaos scripts");
     let mut settings = match &globals.config {
         Some(config) => Settings::load(Some(config))?,
@@ -171,19 +172,13 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         return Err(Failure::usage(format!("{file} runs only in the simulator ({why}); add --sim")));
     }
 
-    let random = || drachma::id::random().map(|random| u64::from(random as u32));
-    let seed = args
-        .seed
-        .map_or_else(random, Ok)
-        .map_err(|error| Failure::failed(format!("cannot draw a random seed: {error}")))?;
+    let seed = args.seed.map_or_else(drachma::id::random_seed, Ok)?;
     let length = args.length.map_or_else(String::new, |length| format!(" --for {}", units::show(length)));
     let config = globals.config.as_ref().map_or_else(String::new, |path| format!(" --config {}", path.display()));
     let overrides = length + &config + if args.http { " --http" } else { "" };
     let plan = ChaosPlan { file, overrides, script, settings, seed, history: args.history.clone(), http: args.http };
 
-    for path in args.html.iter().chain(&args.history) {
-        output::check_writable(path)?;
-    }
+    output::check_all_writable(args.html.iter().chain(&args.history))?;
     interrupt::listen()?;
     if let Some(file) = trace::file(args)? {
         let (mut report, run) = simulated::run_traced(&plan, file.retention());
@@ -197,13 +192,30 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     publish(&report, args, globals)
 }
 
+/// Refuses the global options that point to a running cluster, which a script never touches.
+fn refuse_other_clusters(globals: &Globals) -> Result<(), Failure> {
+    // A variable is meant for other commands, too.
+    let is_typed = |variable| std::env::var_os(variable).is_none();
+    for (option, is_set) in [
+        ("--endpoints", !globals.endpoints.is_empty() && is_typed("DRACHMA_ENDPOINTS")),
+        ("--identity", globals.identity.is_some() && is_typed("DRACHMA_IDENTITY")),
+        ("--data", globals.data.is_some()),
+        ("--timeout", globals.timeout.is_some()),
+    ] {
+        if is_set {
+            return Err(Failure::usage(format!(
+                "{option} does not apply, because a script runs on a cluster of its own"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn publish(report: &Report, args: &ChaosArgs, globals: &Globals) -> Outcome {
     // Neither output is lost because the other cannot be written.
     let printed = print(report, globals.output);
     if let Some(path) = &args.html {
-        let written = std::fs::write(path, page::render(report));
-        written.map_err(|error| Failure::usage(format!("cannot write {}: {error}", path.display())))?;
-        output::remark(format!("Wrote the report to {}", path.display()));
+        output::write_report(path, &page::render(report))?;
     }
     printed?;
     Ok(report.exit())

@@ -27,6 +27,7 @@ use super::topology::TopologyChanges;
 use super::{ChaosPlan, interrupt, linearizability};
 use drachma::cli::exit::{Exit, Failure};
 use drachma::cli::output;
+use drachma::cli::output::cannot_write;
 use drachma::cli::progress::Progress;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::{self, OpeningBalances};
@@ -92,7 +93,7 @@ impl<'a> ChaosRun<'a> {
         let local = start_cluster(plan, directory).await?;
         let client = Client::connect(local.client_options(None)).await?;
         let history = plan.history.clone().unwrap_or_else(|| directory.path().join("history.jsonl"));
-        let recorder = Recorder::create(&history).map_err(|error| history_error(&history, &error))?;
+        let recorder = Recorder::create(&history).map_err(|error| cannot_write(&history, &error))?;
         let leaders = Leaders::default();
         for (group, _) in plan.groups() {
             leaders.watch(&client, group);
@@ -189,7 +190,7 @@ impl<'a> ChaosRun<'a> {
             self.add_verdict(Verdict::of("periods", result));
         }
 
-        self.recorder.flush().map_err(|error| history_error(&self.history, &error))?;
+        self.recorder.flush().map_err(|error| cannot_write(&self.history, &error))?;
         self.progress.print_event(self.now(), "checking the history");
         self.add_verdict(check_history(&self.history)?);
         Ok(())
@@ -357,16 +358,12 @@ impl<'a> ChaosRun<'a> {
             None => {
                 report.mark_interrupted();
                 if let Err(error) = self.recorder.flush() {
-                    output::remark(history_error(&self.history, &error).to_string());
+                    output::remark(cannot_write(&self.history, &error).to_string());
                 }
             }
         }
         report
     }
-}
-
-fn history_error(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::usage(format!("cannot write {}: {error}", path.display()))
 }
 
 /// Starts a new cluster, whose nodes accept requests for fault injection.

@@ -117,10 +117,10 @@ impl Report {
 
     pub(super) fn exit(&self) -> Exit {
         match self.state() {
+            CheckStatus::Fail => Exit::Failed,
             _ if self.is_interrupted => Exit::Interrupted,
             CheckStatus::Pass => Exit::Done,
             CheckStatus::Undecided => Exit::Unavailable,
-            CheckStatus::Fail => Exit::Failed,
         }
     }
 

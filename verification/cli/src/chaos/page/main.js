@@ -2,9 +2,9 @@
 
 import { chart, roundTicks } from './chart.js';
 import { h, redraw } from './dom.js';
-import { compact, count, latency, plural, rounded, sum, words } from './format.js';
+import { compact, count, plural, rounded, sum, words } from './format.js';
 import { lanes } from './lanes.js';
-import { data, show } from './offline.js';
+import { data, secondsText, sentence, show, timeFigure, timeText } from './offline.js';
 import { badge, banner, card, facts, figures, icon, prose, table } from './ui.js';
 
 const TONES = { pass: 'good', undecided: 'warn', fail: 'bad' };
@@ -21,9 +21,6 @@ const faults = data.events.filter(event => event.fault);
 const end = Math.max(data.length_ms, 1) / 1000;
 let showsAllEvents = false;
 
-const timeText = micros => (micros === 0 ? '0 s' : latency(micros).join(' '));
-const secondsText = seconds => `${rounded(seconds)} s`;
-const sentence = text => (/^n\d/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 const traceAt = micros => data.trace && `${data.trace}#t=${micros}`;
 const endOf = fault => Math.min(end, (fault.at_ms + (fault.for_ms ?? Infinity)) / 1000);
 
@@ -69,16 +66,12 @@ const buildWarning = () => h('.notice.warn', icon('warn'),
   h('p', h('strong', 'Unoptimised build. '), 'The checks are valid, but rates and latencies say nothing about a release build.'));
 
 function mainFigures() {
-  const time = micros => {
-    const [value, unit] = micros === undefined ? [] : latency(micros);
-    return { value, unit };
-  };
   return figures([
     { label: 'Committed', value: count(data.committed), note: `of ${plural(data.operations, 'operation')}` },
     { label: 'Unknown outcome', value: count(data.unknown), note: data.unknown > 0 ? 'no final response' : 'all got a response', tone: data.unknown > 0 && 'warn' },
-    { label: 'Latency, p99', ...time(data.latency_us?.p99), note: data.latency_us && `median ${timeText(data.latency_us.p50)}` },
-    { label: 'Slowest operation', ...time(data.latency_us?.max), note: 'answered or not' },
-    { label: 'Longest outage', ...time(data.longest_gap_ms * 1000), note: `no response at all, at ${secondsText(data.longest_gap_at_ms / 1000)}` },
+    { label: 'Latency, p99', ...timeFigure(data.latency_us?.p99), note: data.latency_us && `median ${timeText(data.latency_us.p50)}` },
+    { label: 'Slowest operation', ...timeFigure(data.latency_us?.max), note: 'answered or not' },
+    { label: 'Longest pause', ...timeFigure(data.longest_gap_ms * 1000), note: `without any response, at ${secondsText(data.longest_gap_at_ms / 1000)}` },
   ]);
 }
 
@@ -138,7 +131,7 @@ function operations() {
 const setup = () => card({ title: 'Setup' }, facts([
   ['Repeat with', prose(`\`${data.again}\``)],
   ['Groups', cluster.groups.map(group => h('div', h('strong', group.id), ` on ${group.nodes.join(', ')}`))],
-  ['Load', `${plural(data.clients, 'client')}, each with one operation at a time, aiming for ${count(data.rate_limit)} per second in total`],
+  ['Load', `${plural(data.clients, 'client')}, up to ${count(data.rate_limit)} operations per second in total. Each waits for its response, so a pause delays few operations.`],
   ['Version', `Drachma ${data.version}`],
 ]));
 
