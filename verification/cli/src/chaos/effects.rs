@@ -101,7 +101,7 @@ pub(super) fn check(
     } else if is_every_attempt_certain {
         (CheckStatus::Pass, format!("all faults were injected, {attempts} in total"))
     } else {
-        (CheckStatus::Pass, format!("each kind of step took effect at least once, in {}", count(attempts, "attempt")))
+        (CheckStatus::Pass, format!("every step took effect; {} attempted", count(attempts, "fault")))
     };
     Verdict { checker: "script", state, text }
 }

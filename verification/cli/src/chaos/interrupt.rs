@@ -4,25 +4,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use drachma::cli::exit::Exit;
-use tokio::signal::unix::{SignalKind, signal};
+use drachma_node::signals::StopSignals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// From now on, the first Ctrl-C or SIGTERM asks the run to stop and report, and the second ends the process.
+/// From now on, the first Ctrl-C, SIGTERM or SIGHUP asks the run to stop and report, and the second ends the process.
 pub(super) fn listen() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-    let mut interrupt = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
-    let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
-    let mut wait = move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-        });
-    };
+    let mut signals = runtime.block_on(async { StopSignals::new() })?;
+    let mut wait = move || runtime.block_on(signals.wait());
     std::thread::Builder::new().spawn(move || {
         wait();
         IS_REQUESTED.store(true, Ordering::Relaxed);

@@ -23,7 +23,8 @@ pub(super) fn check(recorded: &ClientHistory) -> Verdict {
                 (_, 0) => count(keys, "key"),
                 _ => format!("{} and {}", count(keys, "key"), count(accounts, "account")),
             };
-            (CheckStatus::Pass, format!("{} on {subjects} {verb} linearizable", count(operations, "operation")))
+            let operations = count(operations, "operation");
+            (CheckStatus::Pass, format!("{operations} on {subjects} {verb} linearizable, including setup"))
         }
         verify::Verdict::Undecided { keys } => (
             CheckStatus::Undecided,

@@ -28,6 +28,7 @@ mod simulated;
 mod topology;
 mod trace;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_sim::script::{FOREVER, Script, Verb};
+use drachma_sim::script::{FOREVER, Script, Verb, Workload};
 use drachma_workload::spec::WorkloadSpec;
 
 use crate::trace_file;
@@ -160,12 +161,7 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         script.length = u64::try_from(length.as_micros()).unwrap_or(FOREVER);
     }
 
-    let workload = WorkloadSpec::new(script.workload, settings.accounts());
-    if workload.has_unplaced_accounts(&settings.shard_map()) {
-        let why = "creates its own accounts, which placement by ranges does not allow";
-        let advice = "use a cluster with `mode = \"hash\"`, or the workload `transfer`";
-        return Err(Failure::usage(format!("{file}: workload `{}` {why}; {advice}", script.workload.as_str())));
-    }
+    check_workload(script.workload, &settings).map_err(|why| Failure::usage(format!("{file}: {why}")))?;
     if !args.sim
         && let Some(why) = &script.simulator_only
     {
@@ -179,8 +175,15 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     let plan = ChaosPlan { file, overrides, script, settings, seed, history: args.history.clone(), http: args.http };
 
     output::check_all_writable(args.html.iter().chain(&args.history))?;
+    let trace_file = trace::file(args)?;
+    for output in args.html.iter().chain(&args.history).chain(trace_file.as_ref().map(|file| &file.path)) {
+        refuse_to_overwrite(&args.file, "script", output)?;
+        if let Some(config) = &globals.config {
+            refuse_to_overwrite(config, "configuration", output)?;
+        }
+    }
     interrupt::listen()?;
-    if let Some(file) = trace::file(args)? {
+    if let Some(file) = trace_file {
         let (mut report, run) = simulated::run_traced(&plan, file.retention());
         report.trace = trace::url(&file, args.html.as_deref());
         // Neither output is lost because the other cannot be written.
@@ -190,6 +193,37 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     }
     let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
     publish(&report, args, globals)
+}
+
+/// Checks that the cluster has the accounts that a workload needs, or can create them.
+fn check_workload(workload: Workload, settings: &Settings) -> Result<(), String> {
+    let name = workload.as_str();
+    let accounts = settings.accounts();
+    if workload == Workload::Transfer && accounts < 2 {
+        return Err(format!(
+            "workload `{name}` needs at least 2 accounts, but the configuration has {accounts}; add a [data_set] with \
+             `accounts = 60` and `initial_balance = 1000`, or use the workload `bank`"
+        ));
+    }
+    if WorkloadSpec::new(workload, accounts).has_unplaced_accounts(&settings.shard_map()) {
+        return Err(format!(
+            "workload `{name}` creates its own accounts, which placement by ranges does not allow; use a cluster with \
+             `mode = \"hash\"`, or the workload `transfer`"
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses an output that is the same file as an input, also through a link.
+fn refuse_to_overwrite(input: &Path, kind: &str, output: &Path) -> Result<(), Failure> {
+    // A terminal can be both input and output.
+    let identity =
+        |path: &Path| path.metadata().ok().filter(|file| file.is_file()).map(|file| (file.dev(), file.ino()));
+    if identity(input).is_some_and(|input| identity(output) == Some(input)) {
+        let message = format!("writing {} would overwrite the {kind}", output.display());
+        return Err(Failure::usage(message).hint("name another file for the output"));
+    }
+    Ok(())
 }
 
 /// Refuses the global options that point to a running cluster, which a script never touches.

@@ -258,24 +258,23 @@ impl<'a> ChaosRun<'a> {
 
     /// Ends all faults, and waits until the cluster has recovered and every client has its response.
     async fn heal(&mut self) -> Result<(), Failure> {
-        self.progress.print_event(self.now(), "all faults ended");
+        self.progress.print_event(self.now(), "end of the script; removing any remaining faults");
         self.nodes.heal()?;
         let started_at = Instant::now();
         self.await_recovery().await?;
         let recovery = if self.nodes.is_healthy() {
-            Ok(format!("all nodes healthy {:.1} s after the last fault ended", started_at.elapsed().as_secs_f64()))
+            Ok(format!("all nodes healthy {:.1} s after the script ended", started_at.elapsed().as_secs_f64()))
         } else {
             Err(format!(
-                "not all nodes are healthy {} s after the last fault ended: {}",
+                "not all nodes are healthy {} s after the script ended: {}",
                 RECOVERY_TIMEOUT.as_secs(),
                 self.nodes.describe_problems()
             ))
         };
         self.add_verdict(Verdict::of("recovery", recovery));
-        let started_at = Instant::now();
         let left = self.load.stop(DRAIN_TIMEOUT).await;
         let liveness = match left {
-            0 => Ok(format!("every client had its last response {:.1} s later", started_at.elapsed().as_secs_f64())),
+            0 => Ok("no client was left waiting for a response".to_owned()),
             left => Err(format!("{} still had no response {} s later", count(left, "client"), DRAIN_TIMEOUT.as_secs())),
         };
         self.progress.finish();

@@ -20,7 +20,7 @@ use drachma_sim::verify::clients;
 use drachma_sim::world::{self, InjectedFault, ScriptLog, ScriptObserver, World};
 
 use super::effects::FaultEvidence;
-use super::measurements::{Measurements, format_duration};
+use super::measurements::Measurements;
 use super::report::{CheckStatus, Environment, Event, Fault, Report, TestedCluster, Verdict};
 use super::{ChaosPlan, interrupt, linearizability};
 
@@ -72,11 +72,7 @@ pub(super) fn run_traced(plan: &ChaosPlan, retention: TraceRetention) -> (Report
         }
         RunVerdict::Passed(_) => {
             let checkers = (REAL.checkers)().names().len();
-            let rest = format_duration(micros(outcome.recovery_time));
-            Verdict::of(
-                "simulator",
-                Ok(format!("recovered {rest} after the last fault ended; {checkers} checkers found no violation")),
-            )
+            Verdict::of("simulator", Ok(format!("the cluster recovered, and {checkers} checkers found no violation")))
         }
     };
     let mut verdicts = vec![simulator, linearizability::check(&clients::from_simulation(&outcome.history))];
@@ -136,12 +132,17 @@ fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
 /// Shows the faults, the rate and the latency in simulated time, and ends the run at Ctrl-C.
 fn show_progress(length: Duration) -> ScriptObserver {
     let mut progress = Progress::new(length);
-    let mut shown = 0;
-    Box::new(move |now, history, faults| {
-        for fault in &faults[shown..] {
+    let mut shown_faults = 0;
+    let mut shown_victims = 0;
+    Box::new(move |now, history, log| {
+        for (at, text) in &log.triggered[shown_victims..] {
+            progress.print_event(Duration::from_micros(*at), text);
+        }
+        shown_victims = log.triggered.len();
+        for fault in &log.done[shown_faults..] {
             progress.print_event(Duration::from_micros(fault.at), &fault.text);
         }
-        shown = faults.len();
+        shown_faults = log.done.len();
         let at = Duration::from_micros(now);
         if at.as_secs() == 0 {
             return unless_interrupted();

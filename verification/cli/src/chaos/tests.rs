@@ -5,8 +5,9 @@ use std::path::Path;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::FailpointStep;
+use drachma_protocol::rng::Rng;
 use drachma_sim::faults::{FaultPoint, TrapPoint};
-use drachma_sim::script::{NodeSelector, Trigger, Workload};
+use drachma_sim::script::{self, NodeSelector, Trigger, Workload};
 
 use super::*;
 
@@ -172,10 +173,44 @@ fn simulated_clients_keep_to_the_rate_after_a_failover() {
                 step = [{ do = 'partition', at = '500ms', whom = 'leader of g1', for = '500ms' }]";
     let script = read::read(text, "s.toml", &settings()).expect("a script");
     let file = "s.toml".to_owned();
-    // With this seed, clients also probe the old leader.
     let plan =
         ChaosPlan { file, script, settings: settings(), seed: 4, history: None, http: false, overrides: String::new() };
     let report = simulated::run(&plan);
     let seconds = report.measurements.buckets(report.length, 4);
     assert!(seconds.iter().all(|second| second.answered < 250) && seconds[3].answered > 150, "{seconds:?}");
+}
+
+#[test]
+fn transfers_are_refused_on_a_cluster_without_two_accounts() {
+    let cluster = "node = [{ id = 'n1' }]\ngroup = [{ id = 'g1', nodes = ['n1'] }]\n";
+    for data_set in ["", "data_set = { accounts = 1, initial_balance = 1 }"] {
+        let settings = Settings::parse(&format!("{cluster}{data_set}"), "cluster.toml").expect("a cluster");
+        let error = check_workload(Workload::Transfer, &settings).expect_err(data_set);
+        assert!(error.contains("[data_set]"), "{error}");
+        assert_eq!(check_workload(Workload::Bank, &settings), Ok(()));
+    }
+}
+
+#[test]
+fn an_output_may_not_be_an_input_under_any_name() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let input = directory.join("Cargo.toml");
+    let is_refused = |output: &str| refuse_to_overwrite(&input, "script", &directory.join(output)).is_err();
+    assert!(is_refused("Cargo.toml") && is_refused("src/../Cargo.toml"));
+    assert!(!is_refused("src/chaos/cluster.toml") && !is_refused("new.html"));
+    assert!(refuse_to_overwrite(Path::new("/dev/null"), "script", Path::new("/dev/null")).is_ok());
+}
+
+#[test]
+fn a_simulated_script_gets_no_random_faults_or_probes() {
+    let settings = settings();
+    let script = read::read("proves = 'p'", "s.toml", &settings).expect("a script");
+    let timers = settings.timers();
+    let groups = vec![(GroupId(1), vec![NodeId(1)])];
+    let shape = script::shape(groups, &settings.genesis(GroupId(1)), timers.heartbeat, timers.leader_timeout);
+    for seed in 0..100 {
+        let swarm = script::swarm(&script, shape.clone(), &mut Rng::new(seed));
+        assert!(!swarm.wrong_majority && !swarm.quorum_only && swarm.broken_links.is_none(), "seed {seed}");
+        assert_eq!(swarm.clients.stale_read_probes, 0, "seed {seed}");
+    }
 }

@@ -34,9 +34,14 @@ pub fn swarm(script: &Script, shape: ClusterShape, rng: &mut Rng) -> Swarm {
     clients.play = Some(WorkloadSpec::new(script.workload, accounts));
     clients.shards_move = script.verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
     clients.members_change = script.verbs().any(Verb::changes_topology);
+    // A probe of an old leader would hold up its client, but count in no latency.
+    clients.stale_read_probes = 0;
     swarm.client_count = script.clients;
     swarm.safety = script.length;
     swarm.drift = Drift::Usual;
+    swarm.wrong_majority = false;
+    swarm.broken_links = None;
+    swarm.quorum_only = false;
     swarm.repairs = Some(REPAIRS);
     swarm
 }

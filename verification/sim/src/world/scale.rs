@@ -104,6 +104,7 @@ fn swarm(groups: u16, rng: &mut Rng) -> Swarm {
     let mut swarm = drawn.without_faults(shape, 200);
     swarm.client_count = 0;
     swarm.safety = 3_600 * SECOND;
+    swarm.wrong_majority = false;
     swarm.broken_links = None;
     swarm.broadcast_inquiries = 0;
     swarm

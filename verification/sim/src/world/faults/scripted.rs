@@ -42,7 +42,7 @@ pub struct ScriptLog {
 
 /// Follows a run while its faults last. It gets the time in microseconds, the history and the faults so far, and may
 /// end the run, which then has no verdict.
-pub type ScriptObserver = Box<dyn FnMut(u64, &History, &[InjectedFault]) -> ControlFlow<()>>;
+pub type ScriptObserver = Box<dyn FnMut(u64, &History, &ScriptLog) -> ControlFlow<()>>;
 
 pub(crate) struct ScriptRunner {
     director: Director,
@@ -85,7 +85,7 @@ impl ScriptRunner {
 
         let nodes: Vec<NodeId> = cluster.nodes.iter().map(|node| node.id).collect();
         self.log.timeline.observe(ctx.now, &nodes, &view, &serving_leaders(cluster));
-        if (self.observer)(ctx.now, &ctx.history, &self.log.done).is_break() {
+        if (self.observer)(ctx.now, &ctx.history, &self.log).is_break() {
             ctx.max_events = 0;
             return;
         }
