@@ -176,7 +176,7 @@ const checks = {
     const followed = await traceView();
     await browser.sees('.card.event', /^Fault .*kill n\d before decide Interrupted/);
     await browser.sees('.following', /committed after/);
-    const story = ['Request', 'Prepare', 'Vote: yes', 'is down', 'elected', 'takes over', 'Accept: decide', 'Accepted', 'Resolve: commit', 'Response: committed'];
+    const story = ['Request', 'Prepare', 'Vote: yes', 'is down', 'elected', 'takes over', 'Accept: decide', 'Accepted', 'Resolve: commit', 'Resolve: abort duplicate', 'Response: committed'];
     await browser.sees('.list ol', new RegExp(story.join(' .*')));
     assert.deepEqual([followed.isInView, followed.lanes.length, followed.emptyLanes], [true, 7, 0], 'a client and two of three groups');
     await looksRight('trace-transaction', {});

@@ -133,7 +133,7 @@ impl fmt::Display for TraceEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::Sent(TracedMessage { from, to, content, .. }, after) => {
-                write!(f, "{from} -> {to} {}, there after {after} us", content.kind())
+                write!(f, "{from} -> {to} {}, arrives in {after} us", content.kind())
             }
             TraceEvent::Lost(TracedMessage { from, to, content, .. }) => write!(f, "{from} -> {to} lost {content}"),
             TraceEvent::Arrived(TracedMessage { from, to, content, .. }) => write!(f, "{to} <- {from} {content}"),

@@ -44,7 +44,7 @@ impl TraceEvent<'_> {
                     "is down" => (RowKind::Down, Category::Fault),
                     "starts" => (RowKind::Up, Category::Fault),
                     "gets a disk fault"
-                    | "has its state corrupted"
+                    | "is corrupted as a self-test"
                     | "has its disk damaged"
                     | "stops"
                     | "does not start" => (RowKind::Event, Category::Fault),
@@ -81,15 +81,25 @@ fn title(report: &Trace) -> String {
     }
 }
 
-/// Replaces the row of the coordinator's takeover table by its meaning.
+/// Spells out the terse details of a role's report.
 fn explanation(report: &Trace) -> String {
-    let Trace::Event { event: Event::Recovery, detail, .. } = report else { return report.detail().to_owned() };
+    match report {
+        Trace::Event { event: Event::Campaign | Event::Lead, detail, .. } => {
+            detail.replacen("with ", "with ballot ", 1).replacen(" from ", "; takes over the log from slot ", 1)
+        }
+        Trace::Event { event: Event::Recovery, detail, .. } => takeover(detail),
+        other => other.detail().to_owned(),
+    }
+}
+
+/// Replaces the row of the coordinator's takeover table by its meaning.
+fn takeover(detail: &str) -> String {
     match detail.split_once(' ') {
         Some(("T2", attempt)) => format!("{attempt} is undecided: collects the votes again"),
         Some(("T3", attempt)) => format!("{attempt} is past its deadline: aborts it"),
         Some(("T4", attempt)) => format!("{attempt} is decided: sends the decision again"),
         Some(("T5", attempt)) => format!("{attempt} is finished: forgets it"),
-        _ => detail.clone(),
+        _ => detail.to_owned(),
     }
 }
 
@@ -151,7 +161,11 @@ fn inner(message: &Message) -> String {
 }
 
 pub(crate) fn state(at: u64, role: Party, summary: &RoleSummary) -> Row {
-    let fields: Vec<String> = summary.iter().map(|(name, value)| format!("{name}\t{value}")).collect();
+    let field = |(name, value): &(&str, String)| match (*name, value.as_str()) {
+        ("phase", "serves") => "phase\tactive, because its node leads".to_owned(),
+        _ => format!("{name}\t{value}"),
+    };
+    let fields: Vec<String> = summary.iter().map(field).collect();
     Row { detail: fields.join("\n\n"), ..Row::new(at, RowKind::State, Category::Internal, role, "") }
 }
 

@@ -61,6 +61,7 @@ class Trace {
     this.#addEvents(rows);
     this.#connectMessages();
     this.#findTransactions();
+    this.#markDuplicateAttempts();
     this.#findDowntimes();
     this.#findLeaderships();
     this.groups = [...new Set([...this.places.values()].map(place => place.group).filter(Boolean))].sort(byNumber);
@@ -148,6 +149,19 @@ class Trace {
       const lists = inherited.filter(it => it?.txns.length > 0).map(it => it.txns);
       event.txns = lists.length > 1 ? [...new Set(lists.flat())] : lists[0] ?? NONE;
       for (const txn of event.txns) entry(this.txns, txn, () => []).push(event);
+    }
+  }
+
+  /** The retry of a committed transaction is aborted. An abort of the committed attempt itself is a violation, and keeps its label. */
+  #markDuplicateAttempts() {
+    const committed = new Map();
+    for (const event of this.events) {
+      const [, txn, attempt] = (event.name === 'Resolve' && event.detail?.match(/txn: (.*?), attempt: (.*?), verdict: /)) || NONE;
+      if (!txn) continue;
+      if (event.gist === 'commit') committed.set(txn, attempt);
+      if (event.gist === 'abort' && committed.has(txn) && committed.get(txn) !== attempt) {
+        Object.assign(event, { gist: 'abort duplicate', text: 'Aborts only a duplicate attempt: the transaction has already committed' });
+      }
     }
   }
 

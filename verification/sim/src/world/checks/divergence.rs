@@ -58,7 +58,10 @@ impl DivergenceCheck {
         ctx.is_state_corrupted = true;
         self.corrupted = Some(CorruptedReplica { group, node: id, recovered_at: ctx.now, attempts: 0 });
         ctx.count(CoverageKind::Damage, "state changed");
-        ctx.record(b"altered", || TraceEvent::Node(id, "has its state corrupted", group.to_string()));
+        ctx.record(b"altered", || {
+            let detail = format!("after the run, the simulator checks that {group} detects a diverged replica");
+            TraceEvent::Node(id, "is corrupted as a self-test", detail)
+        });
         true
     }
 
