@@ -50,7 +50,7 @@ pub(crate) struct ComparisonRow<K, V> {
     pub replicas: BTreeMap<NodeId, ReplicaValue<V>>,
 }
 
-/// Shows the changed accounts and then the keys, on each replica of a target.
+/// Shows the changed accounts and then the keys, on each replica of a target. Only JSON has the internal keys.
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist.
@@ -65,7 +65,7 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
         keys.entry(*group).or_insert_with(Vec::new).push((*node, found));
     }
     let accounts = with_names(context, changed(&accounts)).await;
-    let keys = changed(&keys);
+    let mut keys = changed(&keys);
     match context.format {
         Format::Json => {
             for row in &accounts {
@@ -77,7 +77,10 @@ pub(crate) async fn db(context: &Context, target: &str) -> Outcome {
         }
         Format::Table => {
             print_table(&replicas, "account", &accounts, |account, state| account_cell(context, account, state))?;
+            // Ledger settings and account metadata have their own commands.
+            keys.retain(|row| !row.subject.is_reserved());
             if !keys.is_empty() {
+                output::line("")?;
                 print_table(&replicas, "key", &keys, |_, state| key_cell(state))?;
             }
         }

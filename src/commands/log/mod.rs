@@ -12,6 +12,7 @@ use drachma_admin::replay::{LogItem, LogRecord, RecordEvent, ReplicaLogReader};
 use drachma_formats::json::ByteString;
 use drachma_formats::literals::{InvalidLiteral, name_argument};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
+use drachma_protocol::model::Key;
 
 use crate::cli::action::{Action, Requires};
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -40,10 +41,18 @@ pub(crate) struct LogArgs {
     pub follow: bool,
     /// Show only this transaction, by id or name (a name that looks like an id counts as an id)
     #[arg(long, value_name = "ID", value_parser = id_or_name, allow_hyphen_values = true)]
-    pub txn: Option<TransferId>,
+    pub txn: Option<WantedTxn>,
     /// Print the raw entries of a group, or `all`, from this data directory. The node need not be running
     #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]
     pub offline: Option<PathBuf>,
+}
+
+/// The value of `--txn`.
+#[derive(Clone, Debug)]
+pub(crate) struct WantedTxn {
+    id: TransferId,
+    /// The id or name as it was typed.
+    text: String,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -125,8 +134,8 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
         }
         if !args.follow {
             let is_empty = exit == Exit::Done && counts.iter().all(|printed| *printed == 0);
-            return match args.txn {
-                Some(txn) if is_empty => Err(unknown(txn)),
+            return match &args.txn {
+                Some(txn) if is_empty => Err(unknown(txn, &args.target)),
                 None if is_empty && args.from > 0 => {
                     Err(Failure::failed(format!("no log has entries from slot {} on", args.from)))
                 }
@@ -137,13 +146,15 @@ pub(crate) async fn log(context: &Context, args: &LogArgs) -> Outcome {
     }
 }
 
-fn id_or_name(text: &str) -> Result<TransferId, InvalidLiteral> {
-    text.parse().or_else(|_| name_argument(text).map(|name| name.id()))
+fn id_or_name(text: &str) -> Result<WantedTxn, InvalidLiteral> {
+    let id = text.parse().or_else(|_| name_argument(text).map(|name| name.id()))?;
+    Ok(WantedTxn { id, text: text.to_owned() })
 }
 
-fn unknown(txn: TransferId) -> Failure {
-    Failure::failed(format!("transaction {txn} is not in these logs"))
-        .hint("`all` searches every group; old transactions may be only in snapshots")
+fn unknown(txn: &WantedTxn, target: &str) -> Failure {
+    let other_groups = if target == "all" { "" } else { "`all` searches every group; " };
+    Failure::failed(format!("transaction `{}` is not in these logs", txn.text))
+        .hint(format!("{other_groups}old transactions may be only in snapshots"))
 }
 
 /// Prints the further entries that a replica has applied, up to its limit.
@@ -185,7 +196,7 @@ async fn print_new_records(
 }
 
 fn wanted(args: &LogArgs, record: &LogRecord) -> bool {
-    record.slot.0 >= args.from && args.txn.is_none_or(|id| id == record.txn.id)
+    record.slot.0 >= args.from && args.txn.as_ref().is_none_or(|txn| txn.id == record.txn.id)
 }
 
 fn updated_account(record: &LogRecord) -> Option<AccountId> {
@@ -202,13 +213,25 @@ fn line(LogRecord { txn, name, event, by, .. }: &LogRecord, names: &AccountNames
         }
         RecordEvent::Set(key, value) => {
             let value = value.as_ref().map_or_else(|| text::ABSENT.to_owned(), |value| text::brief(value.as_bytes()));
-            format!("Update, {}, {value}", output::printable_bytes(key.as_bytes()))
+            format!("Update, {}, {value}", key_in_words(key))
         }
         RecordEvent::Commit => "Commit".to_owned(),
         RecordEvent::Abort(_) => "Abort".to_owned(),
     };
     let txn = name.as_ref().map_or_else(|| txn.id.to_string(), ToString::to_string);
     format!("<{txn}, {event}>{}", by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
+}
+
+/// An application's key as it is, and an internal one in words, such as `time_zone of ledger 978`.
+fn key_in_words(key: &Key) -> String {
+    let internal = key.as_bytes().strip_prefix(Key::RESERVED).map(output::printable_bytes);
+    let Some((owner, name)) = internal.as_ref().and_then(|rest| rest.split_once('/')) else {
+        return output::printable_bytes(key.as_bytes());
+    };
+    match owner.split_once(':') {
+        Some((_, account)) => format!("metadata {name} of account {account}"),
+        None => format!("{name} of ledger {owner}"),
+    }
 }
 
 fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord, names: &AccountNames) -> Result<(), Failure> {
@@ -258,4 +281,16 @@ fn print(format: Format, reader: &ReplicaLogReader, record: &LogRecord, names: &
     ];
     output::print(format, &HEADERS, &[row])?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn internal_keys_are_shown_in_words() {
+        assert_eq!(key_in_words(&Key::of_ledger(978, "time_zone")), "time_zone of ledger 978");
+        assert_eq!(key_in_words(&Key::of_account(978, AccountId(7), "a/b").unwrap()), "metadata a/b of account 7");
+        assert_eq!(key_in_words(&Key::new("978/time_zone").unwrap()), "978/time_zone");
+    }
 }
