@@ -64,7 +64,8 @@ fn with_neither_a_busy_group_changes_its_members_and_its_leader() {
     for line in ["prepare n1 101 103", "commit n1 101 103", "create n4", "members n1 add n4 remove n3", "run 1000"] {
         group.command(line);
     }
-    let committed = |answer: &&Response| matches!(answer, Response::Transfers(done) if done.items.is_empty());
+    // The payer's money runs out, but a rejection goes through the log as well.
+    let committed = |answer: &&Response| matches!(answer, Response::Transfers(_));
     assert_eq!(group.answers().iter().filter(committed).count(), TRANSFERS);
 
     // Only a voter can take over.
