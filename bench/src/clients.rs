@@ -10,7 +10,7 @@ use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
 use drachma_workload::spec::{ClientWorkload, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Amounts, Distribution, Ids, Transfers};
-use drachma_workload::{Observation, Operation, cycle, smallbank, tpcb, transfer, ycsb};
+use drachma_workload::{Observation, Operation, cycle, ledger, smallbank, tpcb, transfer, ycsb};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -24,8 +24,11 @@ use crate::stats::Stats;
 const IDLE_DELAY: Duration = Duration::from_millis(1);
 /// Timers fire up to this late, which would be most of a fast request's latency. Any further delay counts.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// The first account of customers, beyond those of any data set.
-const FIRST_CUSTOMER: u128 = 1 << 40;
+/// Where the accounts of two workloads begin: beyond those of any data set, and of the other workloads.
+const SMALLBANK_ACCOUNTS: u128 = 1 << 64;
+const LEDGER_ACCOUNTS: u128 = 2 << 64;
+/// Few enough for clients to conflict.
+const LEDGER_ACCOUNT_COUNT: u128 = 30;
 
 /// The workload that the options describe. For payments, its transfers only choose the accounts.
 pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
@@ -74,14 +77,28 @@ pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
         Workload::Cycle => {
             WorkloadSpec::Cycle(cycle::Settings { length: options.records.unwrap_or(1000), prefix: "ring".to_owned() })
         }
-        Workload::Tpcb => WorkloadSpec::Tpcb(tpcb::Settings::new(options.scale.unwrap_or(10), 15)),
+        Workload::Tpcb => {
+            // The sums of a bank only agree over all of its branches, so each scale has its own keys.
+            let branches = options.scale.unwrap_or(10);
+            WorkloadSpec::Tpcb(tpcb::Settings {
+                prefix: format!("tpcb-{branches}-"),
+                ..tpcb::Settings::new(branches, 15)
+            })
+        }
         Workload::Smallbank => {
             let customers = options.customers.unwrap_or(1_000_000);
-            let uniform = smallbank::Settings::uniform(AccountId(FIRST_CUSTOMER));
+            // Likewise, each number of customers has its own accounts.
+            let uniform = smallbank::Settings::uniform(AccountId(SMALLBANK_ACCOUNTS + (u128::from(customers) << 32)));
             WorkloadSpec::Smallbank(smallbank::Settings { customers, hot, hot_percent, ..uniform })
         }
         Workload::Bank => WorkloadSpec::new(WorkloadName::Bank, options.accounts()),
-        Workload::Ledger => WorkloadSpec::new(WorkloadName::Ledger, options.accounts()),
+        Workload::Ledger => {
+            // Its check assumes that the accounts begin empty, so every measurement needs new ones.
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let outside = LEDGER_ACCOUNTS + (now.as_micros() << 8);
+            let accounts = (1..=LEDGER_ACCOUNT_COUNT).map(|index| AccountId(outside + index)).collect();
+            WorkloadSpec::Ledger(ledger::Settings::new(accounts, AccountId(outside)))
+        }
     }
 }
 

@@ -202,6 +202,14 @@ impl Cluster {
             Access::Http => TlsMode::Required,
         };
         let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
+        // Creating a cluster erases its directory. That of a restored one has the data to begin with.
+        if let Some(data) = data.as_ref().filter(|_| !settings.is_restored())
+            && std::fs::read_dir(data).is_ok_and(|mut entries| entries.next().is_some())
+        {
+            let hint =
+                "name a new directory. To measure the cluster that is there, start it, and omit --embedded and --data";
+            return Err(Failure::usage(format!("{} is not empty, and would be erased", data.display())).hint(hint));
+        }
         let directory = if data.is_none() { Some(temporary_directory()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(data);
         let path = path.unwrap_or_default();

@@ -68,9 +68,10 @@ impl ObservedCluster {
         observed
     }
 
-    /// Such as `cluster shop with 9 nodes on this machine, 3 groups of 3 replicas, TLS, version 0.5.0`.
+    /// Such as `the cluster "shop" with 9 nodes on this machine, 3 groups of 3 replicas, TLS, version 0.5.0`.
     pub(crate) fn describe(&self) -> String {
-        let name = if self.is_temporary { "a temporary cluster".to_owned() } else { format!("cluster {}", self.name) };
+        let name =
+            if self.is_temporary { "a temporary cluster".to_owned() } else { format!("the cluster \"{}\"", self.name) };
         let place = match self.local_nodes {
             0 => String::new(),
             local if local + self.unreachable_nodes.len() == self.nodes => " on this machine".to_owned(),
@@ -83,7 +84,7 @@ impl ObservedCluster {
             count(self.groups, "group"),
             count(sizes.join(" or "), "replica"),
             if self.tls { "TLS" } else { "no TLS" },
-            list(&self.versions)
+            if self.versions.is_empty() { "unknown".to_owned() } else { list(&self.versions) }
         )
     }
 }

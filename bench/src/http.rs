@@ -21,7 +21,7 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 
 /// The ledger that [`HttpEndpoints::open_accounts`] defines. It has two digits after the point. ISO 4217 reserves its
@@ -32,6 +32,7 @@ pub const LEDGER_NUMBER: u32 = 963;
 /// The longest wait that the API grants, in seconds, and that for a report.
 const MAX_WAIT_SECONDS: u64 = 30;
 const REPORT_SECONDS: u64 = 900;
+const URL_HINT: &str = "check the scheme and the port of --url, and for HTTPS also --ca";
 const PREFER: &str = "prefer";
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The accounts that one transaction opens.
@@ -39,6 +40,8 @@ const ACCOUNTS_AT_ONCE: u64 = 100;
 /// How long a step of opening the accounts is tried, and the pause between its attempts.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const SETUP_PAUSE: Duration = Duration::from_millis(100);
+/// How long a server may take to accept a connection, including TLS, before it counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The HTTP ports of a cluster, and a token.
 #[derive(Clone, Debug)]
@@ -120,6 +123,17 @@ impl HttpEndpoints {
         self.servers.iter().map(|server| server.url.clone()).collect()
     }
 
+    /// The URLs of the servers that accept no connection.
+    pub async fn unreachable(&self) -> Vec<String> {
+        let mut urls = Vec::new();
+        for (turn, server) in (0..).zip(self.servers.iter()) {
+            if !matches!(timeout(PROBE_TIMEOUT, self.connect(turn)).await, Ok(Ok(_))) {
+                urls.push(server.url.clone());
+            }
+        }
+        urls
+    }
+
     fn server(&self, turn: u64) -> &Server {
         &self.servers[(turn % self.servers.len() as u64) as usize]
     }
@@ -171,6 +185,9 @@ impl Server {
         let invalid = || Failure::usage(format!("expected a URL such as http://127.0.0.1:7100, got `{url}`"));
         let uri: Uri = url.parse().map_err(|_| invalid())?;
         let authority = uri.authority().filter(|_| uri.path() == "/").ok_or_else(invalid)?;
+        if authority.port_u16().is_none() && authority.as_str() != authority.host() {
+            return Err(invalid());
+        }
         let tls = match uri.scheme_str() {
             Some("http") => None,
             Some("https") => Some(trusting(ca)?),
@@ -275,11 +292,14 @@ impl Setup<'_> {
             let reason = match timeout_at(deadline, self.attempt(method, path, key, &body.to_string())).await {
                 Ok(Ok(Response { status: 200 | 201, .. })) => return Ok(()),
                 Ok(Ok(response @ Response { status: 429 | 500.., .. })) => response.detail(),
-                Ok(Ok(response @ Response { status: 401 | 403, .. })) => {
-                    let hint = "the token's user needs the role `manager`, as the owner has";
+                Ok(Ok(response)) => {
+                    let hint = match response.status {
+                        401 => "name a file with a valid token of this cluster with --token-file",
+                        403 => "the token's user needs the role `manager`, as the owner has",
+                        _ => URL_HINT,
+                    };
                     return Err(Failure::failed(failure(&response.detail())).hint(hint));
                 }
-                Ok(Ok(response)) => return Err(Failure::failed(failure(&response.detail()))),
                 Ok(Err(error)) => {
                     unreachable += 1;
                     error.to_string()
@@ -287,7 +307,7 @@ impl Setup<'_> {
                 Err(_) => "no response".to_owned(),
             };
             if unreachable == self.endpoints.servers.len() || Instant::now() + SETUP_PAUSE >= deadline {
-                return Err(Failure::unavailable(failure(&reason)));
+                return Err(Failure::unavailable(failure(&reason)).hint(URL_HINT));
             }
             self.turn += 1;
             self.connection = None;

@@ -69,8 +69,9 @@ pub(crate) struct PageOptions {
 /// `drachma-bench run`.
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Exit status: 0 done; 1 the audit found an error, or the cluster refused a request; 2 wrong options; 3 \
-                  some requests got no final response or were never sent, or the audit is incomplete; 130 interrupted."
+    after_help = "Exit status: 0 done; 1 the audit found an error, the cluster refused a request, or nothing was done; \
+                  2 wrong options; 3 some requests got no final response or were never sent, or the audit is \
+                  incomplete; 130 interrupted."
 )]
 pub(crate) struct Options {
     /// What the clients send
@@ -88,7 +89,7 @@ pub(crate) struct Options {
     /// Use TLS, which a cluster for `payments` always does
     #[arg(long, requires = "embedded", help_heading = TEMPORARY)]
     pub(crate) tls: bool,
-    /// Keep the nodes' data in this directory [default: a temporary one]
+    /// Keep the nodes' data in this directory, which must be new or empty [default: a temporary one]
     #[arg(long, value_name = "DIR", requires = "embedded", help_heading = TEMPORARY)]
     pub(crate) data: Option<PathBuf>,
 
@@ -133,7 +134,7 @@ pub(crate) struct Options {
     /// Duration of the measurement
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = units::parse, help_heading = LOAD)]
     pub(crate) duration: Duration,
-    /// End the measurement after this number of operations instead
+    /// End the measurement instead once at least this number of operations has finished
     #[arg(long, value_name = "COUNT", conflicts_with = "duration", help_heading = LOAD)]
     pub(crate) count: Option<u64>,
     /// Timeout of a request, including its retries
@@ -151,7 +152,7 @@ pub(crate) struct Options {
     /// payments, transfer: number of accounts; missing ones are created [default: 10000]
     #[arg(long, value_name = "COUNT", help_heading = WORKLOADS)]
     pub(crate) accounts: Option<u64>,
-    /// payments, transfer: operations per request [default: 1 payment; 8189 transfers]
+    /// payments, transfer: operations per request [default: 1; for transfer without a rate, 8189]
     #[arg(long, value_name = "COUNT", help_heading = WORKLOADS)]
     pub(crate) batch: Option<u64>,
     /// payments, transfer: distribution of accounts [default: uniform]
@@ -327,7 +328,11 @@ impl Options {
 
     /// Operations per request that writes.
     pub(crate) fn batch(&self) -> u64 {
-        self.batch.unwrap_or(if self.workload == Workload::Transfer { DEFAULT_TRANSFER_BATCH } else { 1 })
+        self.batch.unwrap_or(if self.workload == Workload::Transfer && self.rate.is_none() {
+            DEFAULT_TRANSFER_BATCH
+        } else {
+            1
+        })
     }
 
     /// The mean number of operations in a request. A read is always alone.
@@ -549,7 +554,7 @@ mod tests {
         assert_refused("transfer --duration 0s", "--duration must be 1ms to a year");
         assert_refused("transfer --deadline 0s", "--deadline must be 1ms to a year");
         assert_refused("transfer --duration 5", "a whole number with a unit");
-        assert_refused("transfer --rate 100", "with batches of 8189 gives too few requests");
+        assert_refused("transfer --rate 100 --batch 5000", "with batches of 5000 gives too few requests");
         assert_refused("transfer --sweep clients", "an option and its values");
         assert_refused("transfer --sweep seed=1,2", "unknown option `seed`");
         assert_refused("transfer --sweep clients=1,0", "--sweep clients=0: --clients must be");

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use drachma_bench::driver::{ABANDONED, FailureKind, OutcomeCounts, TIMED_OUT};
 use drachma_bench::http::{Connection, HttpEndpoints, LEDGER, Response};
@@ -73,8 +73,8 @@ struct OpenRequest {
     /// The payments without a final outcome.
     payments: Vec<Payment>,
     attempts: u32,
-    /// Why the last finished attempt left them open, and when it ended.
-    last_error: Option<(String, Instant)>,
+    /// Why the last finished attempt left them open.
+    last_error: Option<String>,
     paid: Paid,
 }
 
@@ -129,10 +129,7 @@ impl PaymentClient {
         };
         let OpenRequest { payments, last_error, mut paid, .. } = request;
         if !payments.is_empty() {
-            // An early error is not the cause if the next attempt then hung for most of the time.
-            let recent = last_error.as_ref().filter(|(_, at)| at.elapsed() < limit / 2);
-            let cause = recent.map_or(cause, |(error, _)| error);
-            paid.counts.fail(FailureKind::Unknown, cause, payments.len() as u64);
+            paid.counts.fail(FailureKind::Unknown, last_error.as_deref().unwrap_or(cause), payments.len() as u64);
             self.move_on();
         }
         paid
@@ -146,9 +143,10 @@ impl PaymentClient {
                 request.paid.counts.retries += request.payments.len() as u64;
             }
             request.attempts += 1;
-            match self.attempt(&request.payments).await {
-                Ok(results) => request.record(results),
-                Err(error) => request.last_error = Some((describe(&error), Instant::now())),
+            match timeout(self.attempt_timeout(), self.attempt(&request.payments)).await {
+                Ok(Ok(results)) => request.record(results),
+                Ok(Err(error)) => request.last_error = Some(describe(&error)),
+                Err(_) => request.last_error = Some(TIMED_OUT.to_owned()),
             }
             if request.payments.is_empty() {
                 return;
@@ -158,6 +156,11 @@ impl PaymentClient {
             sleep(pause.mul_f64(0.5 + self.rng.below(500) as f64 / 1000.0)).await;
             pause = MAX_PAUSE.min(2 * pause);
         }
+    }
+
+    /// Leaves time for another node, if the first one hangs.
+    fn attempt_timeout(&self) -> Duration {
+        self.timeout / 2
     }
 
     /// Sends the next attempt to another node, as a load balancer would.
@@ -171,7 +174,7 @@ impl PaymentClient {
         let connection = match self.connection.take() {
             Some(connection) if !connection.is_closed() => connection,
             // The node gives up before this client does, so that its response names the cause.
-            _ => self.endpoints.connect(self.turn).await?.waiting(self.timeout.mul_f64(0.8)),
+            _ => self.endpoints.connect(self.turn).await?.waiting(self.attempt_timeout().mul_f64(0.8)),
         };
         let connection = self.connection.insert(connection);
         let mut body = String::from("{");
@@ -214,7 +217,7 @@ impl OpenRequest {
                 }
                 402 | 422 => counts.fail(FailureKind::Rejected, result.cause(), 1),
                 408 | 429 | 500.. => {
-                    self.last_error = Some((result.cause(), Instant::now()));
+                    self.last_error = Some(result.cause());
                     self.payments.push(payment);
                 }
                 // An earlier attempt may have committed.
@@ -276,7 +279,7 @@ mod tests {
         let causes: Vec<&str> = counts.failures.iter().map(|failure| failure.cause.as_str()).collect();
         assert_eq!(causes, ["frozen", "denied"]);
         assert_eq!(request.payments.iter().map(|payment| payment.key.0).collect::<Vec<_>>(), [3]);
-        assert!(request.last_error.as_ref().is_some_and(|(cause, _)| cause == "unavailable"));
+        assert_eq!(request.last_error.as_deref(), Some("unavailable"));
 
         request.attempts = 2;
         request.record(vec![replay]);

@@ -14,7 +14,7 @@ use crate::cost::Cost;
 use crate::options::{Options, Workload};
 use crate::stats::{Point, Stats};
 
-/// The points of a latency curve, as far as there are enough requests for them.
+/// The points of a latency curve. Those beyond the table's p99.9 need enough requests.
 const PERCENTILES: [f64; 15] =
     [1.0, 25.0, 50.0, 75.0, 85.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99];
 
@@ -145,6 +145,8 @@ impl RunResult {
             Exit::Interrupted
         } else if self.audit.verdict == AuditVerdict::Incomplete || outcomes.unknown + outcomes.unsent > 0 {
             Exit::Unavailable
+        } else if outcomes.done() == 0 {
+            Exit::Failed
         } else {
             Exit::Done
         }
@@ -233,7 +235,7 @@ impl From<&Point> for ResultPoint {
 impl From<&Histogram<u64>> for Latencies {
     fn from(latencies: &Histogram<u64>) -> Latencies {
         let at = |percent| latencies.value_at_percentile(percent);
-        let is_known = |percent: &f64| latencies.len() as f64 * (100.0 - percent) >= 99.9;
+        let is_known = |percent: &f64| *percent <= 99.9 || latencies.len() as f64 * (100.0 - percent) >= 99.9;
         Latencies {
             count: latencies.len(),
             p50: at(50.0),
@@ -271,8 +273,8 @@ mod tests {
     #[test]
     fn a_curve_ends_where_less_than_one_request_is_left() {
         let mut histogram = crate::stats::histogram();
-        histogram.saturating_record_n(500, 1000);
+        histogram.saturating_record_n(500, 2000);
         let last = Latencies::from(&histogram).percentiles.pop().expect("it has points");
-        assert_eq!((last.percent, last.us), (99.9, 500));
+        assert_eq!((last.percent, last.us), (99.95, 500));
     }
 }

@@ -194,13 +194,17 @@ impl Bench {
         label: &str,
         interrupts: &mut Interrupts,
     ) -> Result<RunResult, Failure> {
-        let connecting =
-            async { (self.connect(&options).await, ObservedCluster::of(&self.cluster, &self.client).await) };
-        let (target, cluster) = interrupts.run(connecting).await.ok_or_else(interrupted)?;
+        let connecting = async {
+            let unreachable = match &self.http {
+                Some(http) => http.unreachable().await,
+                None => Vec::new(),
+            };
+            (self.connect(&options).await, ObservedCluster::of(&self.cluster, &self.client).await, unreachable)
+        };
+        let (target, cluster, unreachable) = interrupts.run(connecting).await.ok_or_else(interrupted)?;
         let driver = WorkloadDriver::new(select_workload(&options), &self.client);
-        let is_new_cluster = options.embedded && options.data.is_none();
         let driver =
-            Arc::new(if options.seed.is_some() && !is_new_cluster { driver.with_repeated_ids() } else { driver });
+            Arc::new(if options.seed.is_some() && !options.embedded { driver.with_repeated_ids() } else { driver });
         let mut load = RunningLoad::new(&options, label, Clients::start(&options, seed, &driver, &target?));
 
         let per_operation = interrupts.run(load.measure(&self.client)).await;
@@ -235,12 +239,14 @@ impl Bench {
         }
         let host = Host::this();
         let mut warnings = summary::setup_warnings(&cluster, &host);
+        warnings.extend(unreachable.iter().map(|url| format!("{url} accepted no connection before the measurement.")));
+        let urls = self.http.iter().flat_map(HttpEndpoints::urls).filter(|url| !unreachable.contains(url)).collect();
         warnings.extend(summary::load_warnings(&options, &stats, generator));
         Ok(RunResult {
             name,
             command: command_line(),
             seed,
-            load: Load::new(&options, self.http.iter().flat_map(HttpEndpoints::urls).collect()),
+            load: Load::new(&options, urls),
             cluster,
             host,
             figures: Figures::of(&stats),

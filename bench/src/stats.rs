@@ -157,7 +157,6 @@ impl Stats {
         if now - self.recent.since >= SHORTEST_INTERVAL || self.points.is_empty() {
             self.point(now);
         }
-        self.note_silence(now);
         self.ended = Some(now);
     }
 
@@ -175,7 +174,7 @@ impl Stats {
             let mut counts = OutcomeCounts::default();
             counts.fail(FailureKind::Unsent, NO_FREE_CLIENT, (requests as f64 * size).round() as u64);
             self.record(RequestClass { kind, groups: 0 }, &counts, now - due, requests);
-            self.note_silence(now);
+            self.note_silence(due, now);
         }
         // The usual last responses come within moments, and would only add a point with a meaningless rate.
         let is_remarkable = self.recent.counts.unknown + self.recent.counts.unsent > 0;
@@ -214,7 +213,7 @@ impl Stats {
             return;
         }
         self.record(RequestClass { kind: done.kind, groups: done.groups }, &done.counts, now - due, 1);
-        self.note_silence(now);
+        self.note_silence(due, now);
         if done.counts.unknown < done.counts.all() {
             self.last_response = now;
             if self.began.is_some() {
@@ -245,9 +244,13 @@ impl Stats {
         self.latencies.entry(class).or_insert_with(histogram).saturating_record_n(micros(latency), requests);
     }
 
-    fn note_silence(&mut self, now: Instant) {
+    /// Records the time without a response that ends with a request that was `due` at some time.
+    fn note_silence(&mut self, due: Instant, now: Instant) {
+        // At a low rate, a silence may be mostly the time in which nothing was due.
+        let wait = now - due;
+        let gap = if self.silence(now) <= 2 * wait { self.silence(now) } else { wait };
         if self.began.is_some() {
-            self.longest_gap = self.longest_gap.max(self.silence(now));
+            self.longest_gap = self.longest_gap.max(gap);
         }
     }
 
@@ -348,6 +351,15 @@ mod tests {
         assert_eq!((stats.counts.all(), stats.counts.unknown, stats.counts.unsent), (100, 10, 80));
         assert_eq!((seconds_at(&stats, 0.5), seconds_at(&stats, 1.0)), (7, 10));
         assert_eq!((stats.kinds(), stats.longest_gap.as_secs()), (vec![OperationKind::Transfer], 11));
+    }
+
+    #[test]
+    fn the_time_between_rare_requests_is_no_gap() {
+        let (mut stats, at) = stats();
+        stats.begin(at(0));
+        stats.add(committed(1), at(20), at(21));
+        stats.end(at(60));
+        assert_eq!(stats.longest_gap.as_secs(), 1);
     }
 
     #[test]

@@ -88,6 +88,9 @@ pub(crate) fn load_warnings(options: &Options, stats: &Stats, generator: Generat
             count(grouped(counts.replayed), "operation")
         ));
     }
+    if counts.done() == 0 && !stats.wall().is_zero() {
+        warnings.push("Nothing was committed or read.".to_owned());
+    }
     // The other workloads provoke rejections.
     if matches!(options.workload, Workload::Payments | Workload::Transfer) && counts.rejected > counts.done() {
         warnings.push("Most operations were rejected, so the latencies are mostly those of rejections.".to_owned());
@@ -95,7 +98,7 @@ pub(crate) fn load_warnings(options: &Options, stats: &Stats, generator: Generat
     warnings
 }
 
-/// Such as `64 clients over HTTP to 3 servers, 10,000 accounts, no batches, as fast as possible`.
+/// Such as `64 clients over HTTP to 3 servers, 10,000 accounts, one per request, as fast as possible`.
 pub(crate) fn describe_load(load: &Load) -> String {
     let mut clients = count(grouped(load.clients), "client");
     if let Some(connections) = load.connections.filter(|connections| *connections < load.clients) {
@@ -112,7 +115,7 @@ pub(crate) fn describe_load(load: &Load) -> String {
     if let Some(accounts) = load.accounts {
         parts.push(count(grouped(accounts), "account"));
         parts.push(if load.batch == 1 {
-            "no batches".to_owned()
+            "one per request".to_owned()
         } else {
             format!("batches of {}", grouped(load.batch))
         });

@@ -90,7 +90,9 @@ impl RunningCluster {
     /// Runs a short load, and returns its exit status and its result.
     fn run(&self, options: &str) -> (i32, Value) {
         let config = self.local.data().join("cluster.toml");
-        let short = "--accounts 100 --clients 4 --count 100 --warmup 0s --deadline 60s";
+        let has_accounts = options.starts_with("transfer") || options.starts_with("payments");
+        let accounts = if has_accounts { " --accounts 100" } else { "" };
+        let short = format!("--clients 4 --count 100 --warmup 0s --deadline 60s{accounts}");
         Run::start(&format!("{options} {short} --config {}", config.display())).end()
     }
 
@@ -292,6 +294,17 @@ fn a_running_cluster_is_described_as_it_is_and_a_repeated_seed_commits_nothing()
 }
 
 #[test]
+fn earlier_runs_on_the_same_cluster_cause_no_false_violation() {
+    let cluster = RunningCluster::start();
+    let workloads =
+        ["ledger", "bank", "ledger", "smallbank --customers 20", "cycle --records 20", "cycle --records 20"];
+    for workload in workloads {
+        let (_, result) = cluster.run(workload);
+        assert_eq!(result["audit"]["verdict"], "clean", "{workload}: {result}");
+    }
+}
+
+#[test]
 fn a_user_without_rights_is_told_so_at_once() {
     let mut cluster = RunningCluster::start();
     let poster = cluster.user("poster", UserRole::Poster);
@@ -346,6 +359,7 @@ fn batches_of_payments_avoid_a_server_that_is_down_and_count_each_payment() {
     let urls = format!("http://127.0.0.1:{},{}", down.ports[0], cluster.local.http_urls().join(","));
     let (status, result) = cluster.run(&format!("payments --batch 20 --url {urls}"));
     assert_eq!((status, &result["audit"]["verdict"]), (0, &json!("clean")), "{result}");
+    assert!(result["warnings"].to_string().contains("accepted no connection"), "{result}");
     let requests = number(&result["latency_us"]["payment"]["count"]);
     assert_eq!(number(&result["outcomes"]["committed"]), 20 * requests);
 }

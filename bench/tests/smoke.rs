@@ -70,3 +70,13 @@ fn an_unwritable_report_is_refused_before_a_cluster_starts() {
     }
     assert!(!scratch.path().join("data").exists());
 }
+
+#[test]
+fn a_temporary_cluster_never_erases_a_directory() {
+    let scratch = tempfile::tempdir().unwrap();
+    let books = scratch.path().join("data/n1/books");
+    fs::create_dir_all(&books).unwrap();
+    let output = bench(scratch.path(), "run bank --embedded --data data");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("data is not empty") && books.exists(), "{output:?}");
+}

@@ -154,7 +154,7 @@ impl WorkloadDriver {
         let violation = match (&job, &result) {
             (Job::Query(_), JobResult::Replies(replies)) => self.workload.check_read(replies).err(),
             // Ids are random, so a conflict would be a bug of the cluster.
-            (Job::Transact(transaction), JobResult::Rejected(Reason::IdConflict)) => {
+            (Job::Transact(transaction), JobResult::Rejected(Reason::IdConflict)) if !self.may_repeat_ids => {
                 Some(format!("{}: the id belongs to another transaction", transaction.id))
             }
             _ => None,

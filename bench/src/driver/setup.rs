@@ -67,7 +67,11 @@ impl WorkloadDriver {
                             CreateResult::Limit => {
                                 return Err(DataError::Invalid(format!("cannot {action}: a group is full")));
                             }
-                            other => return Err(DataError::Invalid(format!("cannot {action}: {other:?}"))),
+                            _ => {
+                                return Err(DataError::Invalid(format!(
+                                    "cannot {action}: their numbers are taken, or have no group"
+                                )));
+                            }
                         }
                     }
                 }

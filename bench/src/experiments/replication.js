@@ -13,7 +13,7 @@ const networks = unique(rows.map(row => row.network));
 function verdict() {
   if (data.failure) return endedEarly(data.failure);
   const [local, remote] = rows.filter(row => row.mode === 'both');
-  const headline = `Together they raise throughput ${rounded(local.gain)} times without delay, and ${rounded(remote.gain)} times with a ${remote.network}`;
+  const headline = `Together they raise throughput ${rounded(local.gain)} times on loopback, and ${rounded(remote.gain)} times with a ${remote.network}`;
   const basis = local.runs === 1 ? 'Each figure is from one run.' : `Each figure is the median of ${local.runs} runs.`;
   return banner('good', headline, `${basis} The audit was clean after each.`);
 }

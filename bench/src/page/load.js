@@ -38,7 +38,7 @@ function sweptOption() {
 
 function verdict() {
   const best = runs.reduce((one, other) => (throughput(other) > throughput(one) ? other : one));
-  const rate = `${rounded(throughput(best))} ${noun(best)} a second`;
+  const rate = `${rounded(throughput(best))} ${noun(best)} a second${best.load.rate ? ', at a fixed offered rate' : ''}`;
   const result = best.wall_s === 0 ? 'Nothing was measured' : runs.length > 1 ? `Up to ${rate} (${best.name})` : rate;
   const withAudit = wanted => runs.find(run => run.audit.verdict === wanted);
   const violated = withAudit('violated');
@@ -48,6 +48,7 @@ function verdict() {
   const problems = [
     runs.some(run => run.interrupted) && 'The run was interrupted.',
     lost > 0 && `${plural(lost, 'operation')} of ${count(sum(runs, total))} got no final outcome.`,
+    runs.some(run => run.wall_s > 0 && throughput(run) === 0) && 'A run committed nothing, and read nothing.',
     withAudit('incomplete') && 'The audit is incomplete.',
   ].filter(Boolean);
   if (problems.length > 0) return banner('warn', result, problems.join(' '));
@@ -184,7 +185,7 @@ function comparison() {
 function allRuns() {
   const time = (title, key) => [title, run => overall(run, key) && timeText(overall(run, key)), 'number'];
   return card({ title: 'Runs' }, table([
-    ['Run', run => h('strong', run.name)],
+    ['Run', run => [h('strong', run.name), !sweptOption() && h('p.muted', `${run.load.workload}: ${run.words.load}`)]],
     ['Per second', run => rounded(throughput(run)), 'number'],
     time('p50', 'p50'), time('p99', 'p99'), time('p99.9', 'p999'), time('Maximum', 'max'),
     ['Failed', run => count(failed(run)), 'number'],

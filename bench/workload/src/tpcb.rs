@@ -125,7 +125,8 @@ impl Sums {
     pub fn check(&self) -> Result<(), String> {
         let Sums { accounts, tellers, branches, history } = *self;
         let equal = accounts == tellers && tellers == branches && branches == history;
-        if equal { Ok(()) } else { Err(format!("the sums differ: {self:?}")) }
+        let sums = || format!("accounts {accounts}, tellers {tellers}, branches {branches}, history {history}");
+        if equal { Ok(()) } else { Err(format!("the sums differ: {}", sums())) }
     }
 }
 
