@@ -129,7 +129,8 @@ impl LocalCluster {
     /// # Errors
     /// If the directory cannot be created, no ports are free, or it has running nodes of another start.
     pub fn create(settings: Settings, data: PathBuf, options: LocalOptions) -> Result<LocalCluster, LocalError> {
-        let mut cluster = LocalCluster::open(settings, data, &options)?;
+        // Running nodes belong to someone else, and must outlive this value if it is dropped with the error below.
+        let mut cluster = LocalCluster::open(settings, data, options.executable)?;
         let running = cluster.running();
         if !running.is_empty() {
             let names: Vec<String> = running.iter().map(ToString::to_string).collect();
@@ -142,6 +143,7 @@ impl LocalCluster {
                 cluster.data.display()
             )));
         }
+        cluster.owned = options.owned;
         if options.free_ports {
             let seed = crate::id::random().unwrap_or(0) as u64;
             let ports = ports::reserve(cluster.settings.nodes().len(), seed)
@@ -194,7 +196,7 @@ impl LocalCluster {
                 "use that one, or apply this one with `drachma down` and `drachma up`",
             ),
             settings => {
-                let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
+                let mut cluster = LocalCluster::open(settings, data, None)?;
                 cluster.is_saved = true;
                 cluster.http = state.http;
                 Ok(cluster)
@@ -227,17 +229,18 @@ impl LocalCluster {
                 )));
             }
         };
-        let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
+        let mut cluster = LocalCluster::open(settings, data, None)?;
         cluster.is_saved = true;
         Ok(cluster)
     }
 
-    fn open(settings: Settings, data: PathBuf, options: &LocalOptions) -> Result<LocalCluster, LocalError> {
+    /// Finds the nodes that are running in `data`, without owning them.
+    fn open(settings: Settings, data: PathBuf, executable: Option<PathBuf>) -> Result<LocalCluster, LocalError> {
         let cannot = |error| LocalError::io(format!("cannot use {}", data.display()), error);
         private::make_directory(&data).map_err(cannot)?;
         let data = data.canonicalize().map_err(cannot)?;
-        let executable = match &options.executable {
-            Some(path) => path.clone(),
+        let executable = match executable {
+            Some(path) => path,
             None => std::env::current_exe()
                 .map_err(|error| LocalError::io("cannot find the running executable".to_owned(), error))?,
         };
@@ -247,7 +250,7 @@ impl LocalCluster {
             data,
             config,
             executable,
-            owned: options.owned,
+            owned: false,
             is_saved: false,
             processes: BTreeMap::new(),
             log_starts: BTreeMap::new(),

@@ -78,6 +78,12 @@ impl RunPlan {
     /// Exit status 2 if something is invalid.
     pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<RunPlan, Failure> {
         check(args)?;
+        if let Some(data) = globals.data.as_ref().filter(|_| args.isolate_sets)
+            && std::fs::read_dir(data).is_ok_and(|mut entries| entries.next().is_some())
+        {
+            let message = format!("{} is not empty, and --isolate-sets would erase it", data.display());
+            return Err(Failure::usage(message).hint("name a new directory, or omit --data"));
+        }
         let scenario = read(args, globals)?;
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
         let settings = match &globals.config {

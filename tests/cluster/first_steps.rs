@@ -165,6 +165,10 @@ fn a_directory_remembers_the_single_and_port_options_until_up_fresh() {
     assert_eq!(workdir.up(""), [port]);
     assert!(workdir.assert_prints("node list").contains(&format!("127.0.0.1:{}", port + 1)));
     workdir.refuses("up --single", 2, "n1 is already running");
+    // A command that would have owned the nodes leaves them running when it is refused.
+    workdir.0.file("pay.csv", "1,2,1\n");
+    workdir.refuses("run --embedded --data data --run-id a pay.csv", 2, "n1 is already running");
+    assert!(workdir.assert_prints("kv get a").contains('b'));
 
     // Another cluster's configuration is not changed, though it has the same data directory.
     workdir.0.file("remote.toml", &config("remote"));

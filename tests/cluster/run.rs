@@ -109,6 +109,7 @@ fn arguments_that_do_not_go_together_are_refused() {
     let control = scratch.file("control.csv", "1,F(n1),\n");
     let live = scratch.file("live.csv", "1,(1),[n1]\n");
     assert_refused(&["--isolate-sets", &sample("plain.csv")], "--embedded");
+    assert_refused(&["--embedded", "--isolate-sets", "--data", &scratch.path(""), &control], "would erase it");
     for file in [&control, &live] {
         assert_refused(&["--embedded", "--deadline", "none", file], "--deadline none");
     }
