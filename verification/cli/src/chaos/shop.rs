@@ -130,14 +130,16 @@ impl Observations {
             return Err(response.clone());
         }
 
-        // Under each key one body wins and always gets the same response. All other bodies get 422.
+        // Under each key one body wins and always gets the same response, apart from the header that marks a replay.
+        // All other bodies get 422.
         let mut races = 0;
         for (key, answers) in &self.answers {
             let (lost, won): (Vec<_>, Vec<_>) = answers.iter().partition(|(_, response)| response.status == 422);
-            if won.is_empty()
-                || won.iter().any(|winner| *winner != won[0])
-                || lost.iter().any(|(body, _)| *body == won[0].0)
-            {
+            let differs = |(body, response): &&(String, Response)| {
+                let (first_body, first) = won[0];
+                body != first_body || response.status != first.status || response.body != first.body
+            };
+            if won.is_empty() || won.iter().any(differs) || lost.iter().any(|(body, _)| *body == won[0].0) {
                 return Err(format!("the answers under the key {key} disagree: {answers:?}"));
             }
             if self.cancels.get(key).is_some_and(|never| *never == self.has_committed(key)) {
@@ -471,6 +473,8 @@ mod tests {
         for second in [("k", "b", 201, "paid"), ("k", "a", 201, "later"), ("k", "a", 402, ""), ("k", "a", 422, "")] {
             assert!(checked(&[first, second], |_| {}).is_err(), "{second:?}");
         }
+        let replayed = |books: &mut Observations| books.answers.get_mut("k").unwrap()[1].1.is_replayed = true;
+        assert!(checked(&[first, first], replayed).is_ok());
         assert!(checked(&[("k", "a", 422, "")], |_| {}).is_err(), "a conflict with no other request");
         assert!(checked(&[first], |books| books.cancels.extend([("k".to_owned(), true)])).is_err());
     }

@@ -15,7 +15,7 @@ fn settings() -> Settings {
     Settings::parse(CLUSTER, "the built-in cluster for chaos scripts").expect("it is tested")
 }
 
-fn step(text: &str) -> Result<drachma_sim::script::ScriptStep, String> {
+fn step(text: &str) -> Result<script::ScriptStep, String> {
     let text = format!("proves = \"p\"\n[[step]]\n{text}\n");
     let script = read::read(&text, "s.toml", &settings()).map_err(|error| error.to_string())?;
     Ok(script.steps[0].clone())
