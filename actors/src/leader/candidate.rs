@@ -37,6 +37,7 @@ use drachma_protocol::wire::codec::Nothing;
 use super::LeaderConfig;
 use super::clocks::GroupClock;
 use super::common::{Common, Context, PhaseChange};
+use super::response_times::{ElectionRequest, MAX_TIMEOUT};
 
 /// Time after which a missing promise is requested again.
 const RETRY_INTERVAL: Span = Span::from_millis(50);
@@ -56,6 +57,10 @@ pub(super) struct Candidate {
     leader: Ballot,
     retry_at: Time,
     until: Time,
+    // When the other replicas were first asked.
+    asked_at: Option<Time>,
+    // The nodes that have sent a whole promise, even if it was discarded since.
+    answered: BTreeSet<NodeId>,
     // When the election started, and the clocks of the replicas that have promised.
     since: Time,
     clocks: GroupClock,
@@ -204,7 +209,9 @@ impl Candidate {
             applied: Slot(0),
             leader: Ballot::default(),
             retry_at: common.now + RETRY_INTERVAL,
-            until: common.now + Span(common.config.leader_timeout.0 * 2),
+            until: common.now + Span(common.election_timeout().0 * 2),
+            asked_at: None,
+            answered: BTreeSet::new(),
             since: common.now,
             clocks: GroupClock::new(common.config.heartbeat),
             is_waiting: false,
@@ -233,7 +240,12 @@ impl Candidate {
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let now = cx.common.now;
         if now >= self.until {
+            self.prolong(cx.common);
+        }
+        if now >= self.until {
             cx.effects.timer(Timer::LeaderCandidacyEnd);
+            let sent = self.asked_at.unwrap_or(self.since);
+            cx.common.response_times.on_expired(ElectionRequest::Prepare(self.ballot), sent, self.answered.clone());
             cx.effects.trace(Event::ElectionFailed, || format!("{} promises", self.promises.len()));
             cx.common.no_quorum = !cx.common.majority().is_quorum(self.complete_promises().count());
             return PhaseChange::Follow { until: cx.common.back_off(), notify: true };
@@ -256,6 +268,16 @@ impl Candidate {
             }
         }
         PhaseChange::Stay
+    }
+
+    /// Moves the deadline if the replicas have proved slower since it was set, or if the local one is still writing its
+    /// promise. Another ballot would only queue behind this one.
+    fn prolong(&mut self, common: &Common) {
+        self.until = self.since + Span(common.election_timeout().0 * 2);
+        let is_writing = self.asked_at.is_none() && common.ballots.promised == self.ballot;
+        if planted!(Bug::FixedElectionDeadline => false, else is_writing) && common.now < self.since + MAX_TIMEOUT {
+            self.until = self.until.max(common.now + RETRY_INTERVAL);
+        }
     }
 
     /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt.
@@ -296,6 +318,11 @@ impl Candidate {
             return PhaseChange::Stay;
         }
         self.clocks.add_reading(voter, clock, self.since, now);
+        // During the wait after a start, a promise shows when its node came up, not how slow it is.
+        if self.answered.insert(node) && !self.is_waiting {
+            let asked_at = self.asked_at.filter(|_| node != own).unwrap_or(self.since);
+            cx.common.response_times.on_promise(node, now.since(asked_at));
+        }
         for (other, old) in [(node, own), (own, node)] {
             if self.is_contradicted_by(other, old, cx.common) {
                 cx.report_election(
@@ -309,6 +336,7 @@ impl Candidate {
         }
         if node == own {
             // The ballot is now durable here, so other replicas may see it.
+            self.asked_at.get_or_insert(now);
             self.ask_voters(cx);
         }
         self.try_to_win(cx)
@@ -503,7 +531,7 @@ impl Candidate {
         let target = self.highest_chosen();
         if chosen < target
             // Early enough that the replicas which have promised do not time out and campaign themselves.
-            && common.now >= self.since + Span(common.config.leader_timeout.0 / 2)
+            && common.now + Span(common.config.leader_timeout.0 / 2) >= self.since + common.election_timeout()
             && self.complete_promises().any(|(_, promise)| promise.chosen <= chosen && promise.length >= target)
             && self.old_copies(common).is_empty()
         {

@@ -15,6 +15,7 @@ use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
 use super::forks::ForkDetector;
 use super::old_copies::OldCopies;
+use super::response_times::ResponseTimes;
 use super::start_wait::StartWait;
 use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
@@ -40,6 +41,7 @@ pub(super) struct Common {
     // Whether this role looked for a quorum and found none.
     pub(super) no_quorum: bool,
     pub(super) backoff: ElectionBackoff,
+    pub(super) response_times: ResponseTimes,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
 }
@@ -115,10 +117,23 @@ impl Common {
         Follow { leader, no_quorum: self.no_quorum }
     }
 
+    /// How long a step of an election may take: the configured time, or more if the replicas have proved slower.
+    pub(super) fn election_timeout(&self) -> Span {
+        self.response_times.timeout().max(self.config.leader_timeout)
+    }
+
     /// The end of the pause after giving up, which is long enough for another node to win.
     pub(super) fn back_off(&mut self) -> Time {
-        let pause = Span(self.rng.below(self.config.leader_timeout.0 / 2 + 1));
-        self.now + self.config.leader_timeout + pause
+        let timeout = self.election_timeout();
+        let pause = Span(self.rng.below(timeout.0 / 2 + 1));
+        self.now + timeout + pause
+    }
+
+    /// Ends the bookkeeping of elections, because the group has a leader.
+    pub(super) fn on_leader(&mut self) {
+        self.backoff.reset();
+        self.old_copies.on_leader();
+        self.response_times = ResponseTimes::default();
     }
 
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::ids::{Ballot, NodeId};
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::paxos::{PreVoteReply, PreVoteRequest, StartElection};
@@ -13,6 +13,7 @@ use drachma_protocol::time::{Span, Time};
 
 use super::common::{Common, Context, KnownLeader, PhaseChange};
 use super::failure_detector::FailureDetector;
+use super::response_times::ElectionRequest;
 use crate::role::{Event, Timer};
 
 /// Interval for repeating the request, because the others may notice the loss a little later.
@@ -20,7 +21,8 @@ const RETRY_INTERVAL: Span = Span::from_millis(20);
 
 #[derive(Clone, Debug)]
 pub(super) struct PreVote {
-    round: u64,
+    pub(super) round: u64,
+    since: Time,
     // The nodes that have responded, and those of them that have lost the leader.
     heard: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
@@ -35,8 +37,8 @@ impl PreVote {
         let round = common.backoff.pre_votes;
         let now = common.now;
         let own = BTreeSet::from([common.config.node]);
-        let until = now + common.config.leader_timeout;
-        let mut pre_vote = PreVote { round, heard: own.clone(), lost: own, retry_at: now, until };
+        let until = now + common.election_timeout();
+        let mut pre_vote = PreVote { round, since: now, heard: own.clone(), lost: own, retry_at: now, until };
         cx.effects.trace(Event::PreVote, || format!("round {round}"));
         pre_vote.ask(cx);
         pre_vote
@@ -68,7 +70,7 @@ impl PreVote {
     }
 
     pub(super) fn on_reply(&mut self, node: NodeId, reply: &PreVoteReply, cx: &mut Context<'_>) -> PhaseChange {
-        if self.round != reply.round || !cx.common.membership.voter_nodes().contains(&node) {
+        if !cx.common.membership.voter_nodes().contains(&node) {
             return PhaseChange::Stay;
         }
         cx.common.ballots.highest = cx.common.ballots.highest.max(reply.ballot);
@@ -97,6 +99,8 @@ impl PreVote {
     /// Ends a pre-vote that has not led to an election.
     fn fail(&self, cx: &mut Context<'_>) -> PhaseChange {
         let common = &mut *cx.common;
+        let request = ElectionRequest::PreVote { round: self.round };
+        common.response_times.on_expired(request, self.since, self.heard.clone());
         let is_failing = common.backoff.is_active();
         let no_quorum = !common.majority().is_quorum(self.heard.len()) || (is_failing && common.no_quorum);
         cx.effects.trace(Event::PreVoteFailed, || format!("{} heard, {} lost", self.heard.len(), self.lost.len()));
@@ -171,19 +175,6 @@ impl Context<'_> {
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
         PhaseChange::Campaign
-    }
-
-    /// Handles this node's promise to another candidate. Returns the earliest time at which this node may campaign, so
-    /// that the candidate can win.
-    pub(super) fn on_promised(&mut self, ballot: Ballot) -> Option<Time> {
-        let common = &mut *self.common;
-        common.ballots.highest = common.ballots.highest.max(ballot);
-        common.ballots.promised = common.ballots.promised.max(ballot);
-        if Some(ballot.replica) == common.me() {
-            return None;
-        }
-        let timeout = common.config.leader_timeout;
-        Some(common.now + timeout + Span(common.rng.below(timeout.0)))
     }
 }
 

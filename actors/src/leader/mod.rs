@@ -5,8 +5,8 @@
 //!
 //! - **Following.** [`failure_detector`] suspects a silent leader, and [`watchers`] tells clients about the next one.
 //! - **Campaigning.** [`election`] decides when to campaign, [`backoff`] spaces out elections that fail, and
-//!   [`candidate`] runs phase 1. [`start_wait`] and [`forks`] guard against lost writes, and [`old_copies`] reports
-//!   their cause.
+//!   [`candidate`] runs phase 1, with deadlines from [`response_times`]. [`start_wait`] and [`forks`] guard against
+//!   lost writes, and [`old_copies`] reports their cause.
 //! - **Leading.** [`leading`] runs phase 2: it sends `Accept`, and counts the acceptances. [`clocks`] determines the
 //!   date.
 
@@ -21,6 +21,7 @@ mod leading;
 mod old_copies;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
+mod response_times;
 mod start_wait;
 mod watchers;
 
@@ -47,6 +48,7 @@ use common::{Ballots, Common, Context, KnownLeader, PhaseChange};
 use election::PreVote;
 use failure_detector::FailureDetector;
 use leading::{ClientCall, Leading};
+use response_times::{ElectionRequest, ResponseTimes};
 use watchers::Watchers;
 
 #[derive(Clone, Debug)]
@@ -147,6 +149,7 @@ impl Leader {
             failure_detector: FailureDetector::new(config.leader_timeout),
             no_quorum: false,
             backoff: ElectionBackoff::default(),
+            response_times: ResponseTimes::default(),
             answers: ReplyQueue::default(),
             config,
         };
@@ -293,8 +296,6 @@ impl Leader {
                     let is_candidate =
                         matches!(state, LeaderState::Candidate(candidate) if candidate.ballot == result.ballot);
                     assert!(is_candidate, "only a candidate wins an election, with its own ballot");
-                    cx.common.backoff.reset();
-                    cx.common.old_copies.on_leader();
                     *state = LeaderState::Leading(Box::new(Leading::start(*result, &mut cx)));
                     self.notify_watchers(self.common.config.node, effects);
                     PhaseChange::Stay
@@ -326,8 +327,15 @@ impl Leader {
             }
             PaxosMessage::PreVoteReply(reply) => {
                 cx.common.backoff.on_response(node);
-                let LeaderState::PreVote(pre_vote) = state else { return PhaseChange::Stay };
-                pre_vote.on_reply(node, &reply, &mut cx)
+                let request = ElectionRequest::PreVote { round: reply.round };
+                let is_late = cx.common.response_times.on_late_answer(node, request, cx.common.now);
+                match state {
+                    // No leader was heard since that round, so a late reply is as good as a timely one.
+                    LeaderState::PreVote(pre_vote) if is_late || pre_vote.round == reply.round => {
+                        pre_vote.on_reply(node, &reply, &mut cx)
+                    }
+                    _ => PhaseChange::Stay,
+                }
             }
             PaxosMessage::StartElection(message) => {
                 let follows = matches!(state, LeaderState::Following { .. } | LeaderState::PreVote(_));
@@ -364,6 +372,7 @@ impl Leader {
         {
             return PhaseChange::Stay;
         }
+        cx.common.response_times.on_late_answer(node, ElectionRequest::Prepare(promise.ballot), cx.common.now);
         match state {
             LeaderState::Candidate(candidate) if candidate.ballot == promise.ballot => {
                 candidate.on_promise(node, promise, &mut cx)
@@ -449,11 +458,10 @@ impl Leader {
         let leader = Some(KnownLeader { ballot: heard.ballot, node: heard.node });
         let is_known = common.leader == leader;
         common.failure_detector.on_heartbeat(common.now, heard.succession);
-        common.backoff.reset();
+        common.on_leader();
         common.no_quorum = false;
         common.leader = leader;
         common.forks.retain(|_| false); // That leader compares the logs now.
-        common.old_copies.on_leader();
 
         let deadline = common.election_deadline();
         let follows = matches!(self.state, LeaderState::Following { .. });
@@ -467,17 +475,31 @@ impl Leader {
         PhaseChange::Stay
     }
 
-    /// Handles this node's promise to another candidate: back off so that it can win.
+    /// Handles another candidate's request for this node's promise: back off so that it can win. A candidate repeats
+    /// its request until the promise arrives, so this lasts as long as the disk and the network need.
     fn on_promised(&mut self, ballot: Ballot, effects: &mut Effects) -> PhaseChange {
-        let (state, mut cx) = self.split(effects);
-        let Some(earliest) = cx.on_promised(ballot) else { return PhaseChange::Stay };
+        let (state, cx) = self.split(effects);
+        let common = cx.common;
+        let is_repeated = ballot == common.ballots.promised;
+        common.ballots.highest = common.ballots.highest.max(ballot);
+        common.ballots.promised = common.ballots.promised.max(ballot);
+        if Some(ballot.replica) == common.me() {
+            return PhaseChange::Stay;
+        }
+        // A repeated request buys less time than a candidate pauses after failing, so that the others get their turn
+        // if it cannot win.
+        let wait = if is_repeated { Span(common.config.leader_timeout.0 / 2) } else { common.election_timeout() };
+        let earliest = common.now + wait;
+        let mut later = || earliest + Span(common.rng.below(wait.0));
         match state {
-            LeaderState::Following { until } => PhaseChange::Follow { until: earliest.max(*until), notify: false },
+            LeaderState::Following { until } if is_repeated && *until >= earliest => PhaseChange::Stay,
+            LeaderState::Following { until } => PhaseChange::Follow { until: later().max(*until), notify: false },
+            LeaderState::PreVote(_) => PhaseChange::Follow { until: later(), notify: false },
             LeaderState::Leading(leading) => {
                 leading.supersede(ballot);
                 PhaseChange::Stay
             }
-            LeaderState::PreVote(_) | LeaderState::Candidate(_) => PhaseChange::Stay,
+            LeaderState::Candidate(_) => PhaseChange::Stay,
         }
     }
 

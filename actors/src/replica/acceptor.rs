@@ -220,6 +220,10 @@ impl Acceptor {
             return Vote::Refused;
         }
         if ballot == self.promise {
+            if node != cx.common.config.node {
+                // The candidate is alive and still waits, so this node's leader role must not interrupt it.
+                cx.effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
+            }
             return Vote::PromisedBefore;
         }
         assert!(ballot > self.promise, "promises are not taken back");

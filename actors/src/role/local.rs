@@ -28,7 +28,7 @@ pub enum LocalMessage {
     /// Replica to all other roles: the first entry of this node's own ballot is applied; start
     /// serving.
     Serve(Serve),
-    /// Replica to leader: this replica has promised another candidate's ballot.
+    /// Replica to leader: this replica has promised a candidate's ballot, or another node has asked for that again.
     Promised(Ballot),
     /// Replica to leader: the members of the group, once they are known and whenever they change.
     Members(MembersApplied),

@@ -20,6 +20,8 @@ const HISTORY_TIMEOUT: Span = Span::from_millis(1_000);
 pub(super) struct LeaderHealth {
     // When to check the quorum and the local disk next. Rounds for reads do not postpone it.
     next_check: Time,
+    // Until then, the responses to the first heartbeats may be on their way.
+    first_responses_by: Time,
     // The pauses within the last election timeout of running time.
     pauses: Vec<Pause>,
     history: Option<HistoryWait>,
@@ -65,9 +67,15 @@ impl StepDown {
 }
 
 impl LeaderHealth {
-    /// The health of a new leader; the first check is due after `period`.
-    pub(super) fn new(now: Time, period: Span) -> LeaderHealth {
-        LeaderHealth { next_check: now + period, pauses: Vec::new(), history: None, lags: false }
+    /// The health of a leader that has just been elected.
+    pub(super) fn new(common: &Common) -> LeaderHealth {
+        LeaderHealth {
+            next_check: common.now + common.config.heartbeat,
+            first_responses_by: common.now + common.response_times.timeout(),
+            pauses: Vec::new(),
+            history: None,
+            lags: false,
+        }
     }
 
     pub(super) fn deadline(&self) -> Time {
@@ -141,8 +149,9 @@ impl LeaderHealth {
         // proposed is soon chosen, because the local disk's backlog is limited.
         let others_write = replication.in_flight() == 0;
         let limit = self.with_pauses(timeout);
-        let log_disk_stalls = replication.disk_stalled_for(now) >= limit;
-        if !replication.followers.hears_quorum(&common.membership, limit, now) {
+        // A disk that is as slow as the others does not stall.
+        let log_disk_stalls = replication.disk_stalled_for(now) >= self.with_pauses(replication.timeout_for(1, common));
+        if now >= self.first_responses_by && !replication.followers.hears_quorum(&common.membership, limit, now) {
             Some(StepDown::NoQuorum)
         } else if others_write && log_disk_stalls {
             Some(StepDown::LogDiskStalled)

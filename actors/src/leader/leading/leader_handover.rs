@@ -30,6 +30,8 @@ use crate::role::{Effects, Event, Timer};
 const REQUESTERS_LIMIT: usize = 64;
 /// The election timeouts between two attempts to leave a full disk, because reads wait during each one.
 const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
+/// An election takes four syncs in a row, and two round trips with the handover's messages. A commit takes one of each.
+const COMMITS_PER_ELECTION: u64 = 4;
 
 /// The handover of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
@@ -149,7 +151,7 @@ impl LeaderHandovers {
     ) {
         assert!(self.open.is_none(), "only one handover at a time");
         assert!(to != cx.common.config.node, "a leader hands over to another node");
-        let until = cx.common.now + cx.common.config.leader_timeout;
+        let until = cx.common.now + replication.timeout_for(1, cx.common);
         self.open = Some(LeaderHandover { to, fallback, requesters, until, is_notified: false, superseded: false });
         let log = replication.log();
         cx.effects.notice(Event::LeaderHandover, format!("to {to}, {} of {}", log.chosen(), log.length()));
@@ -163,7 +165,7 @@ impl LeaderHandovers {
             return;
         };
         open.is_notified = true;
-        open.until = cx.common.now + cx.common.config.leader_timeout;
+        open.until = cx.common.now + replication.timeout_for(COMMITS_PER_ELECTION, cx.common);
         // Without this, the successor would have to request the chosen length before it can lead.
         replication.send_commit(open.to, cx);
         let message = StartElection { ballot: replication.ballot() };

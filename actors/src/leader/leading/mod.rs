@@ -105,6 +105,8 @@ impl Leading {
         clocks.update_offset(common);
         common.leader = Some(KnownLeader { ballot: result.ballot, node: common.config.node });
         common.no_quorum = false;
+        let health = LeaderHealth::new(common);
+        common.on_leader();
         cx.effects.notice(Event::Lead, format!("with {} from {}", result.ballot, result.start));
 
         // Append the first entry before synchronising any follower, so that each accepts it together with the adopted
@@ -134,7 +136,7 @@ impl Leading {
             commands: Commands::new(cx.common.config.pipeline),
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
-            health: LeaderHealth::new(now, cx.common.config.heartbeat),
+            health,
             handovers: LeaderHandovers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),

@@ -43,6 +43,9 @@ impl Replication {
             return false;
         }
         self.log.choose(chosen);
+        if let Some((_, proposed_at)) = self.timed_entry.take_if(|(slot, _)| *slot < chosen) {
+            self.commit_time = cx.common.now.since(proposed_at);
+        }
         self.commit_at.get_or_insert(cx.common.now + COMMIT_AFTER);
         self.send_commit(cx.common.config.node, cx);
         self.trim();

@@ -23,6 +23,7 @@ use drachma_protocol::time::{Span, Time};
 use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
 use crate::leader::common::{Common, Context};
+use crate::leader::response_times::MAX_TIMEOUT;
 use crate::paxos::window::LogWindow;
 use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::role::{Event, Timer};
@@ -49,6 +50,9 @@ pub(super) struct Replication {
     commit_at: Option<Time>,
     // When the local disk last made progress, or had nothing to do.
     written_at: Time,
+    // The entry whose time to be chosen is being measured, with the time of its proposal; and the last result.
+    timed_entry: Option<(Slot, Time)>,
+    commit_time: Span,
 }
 
 impl Replication {
@@ -63,6 +67,8 @@ impl Replication {
             followers: Followers::new(common),
             commit_at: None,
             written_at: common.now,
+            timed_entry: None,
+            commit_time: Span(0),
         }
     }
 
@@ -232,6 +238,12 @@ impl Replication {
         for node in late {
             self.prepare_late(node, cx);
         }
+    }
+
+    /// How long to wait for something that takes as long as this number of commits, one after the other: the configured
+    /// timeout, or twice the expected time if that is more.
+    pub(super) fn timeout_for(&self, commits: u64, common: &Common) -> Span {
+        Span(self.commit_time.0.saturating_mul(2 * commits)).min(MAX_TIMEOUT).max(common.config.leader_timeout)
     }
 
     /// How long the local disk has had entries to write and has made no progress.

@@ -42,6 +42,7 @@ impl Replication {
         assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
 
         self.log.append(entry.clone());
+        self.timed_entry.get_or_insert((slot, now));
         self.announced_chosen = chosen;
         self.commit_at = None; // The entry carries the chosen length.
         let accept = Accept { ballot: self.ballot, slot, chosen, entry };
