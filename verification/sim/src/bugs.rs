@@ -125,6 +125,8 @@ bugs! {
         "The date continues from the last entry, so time without a leader is lost.";
     WritesWithoutDate = "writes-without-date", Safety: "A group accepts writes before its clocks have ever agreed.";
     LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
+    FixedElectionDeadline = "fixed-election-deadline", Liveness:
+        "The deadlines of an election are fixed, however slow the network or the disks are.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";
     HandoverWithoutPhaseOne = "handover-without-phase-one", Safety:

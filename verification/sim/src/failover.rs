@@ -1,8 +1,8 @@
 //! Measures in simulated time how long a group is unavailable after losing its leader: from the loss to the next
 //! response to a client that something is committed.
 //!
-//! The cluster is one group of three replicas on a local network, with the default timers, under the load of a few
-//! clients. Each measurement is a run of its own. A client tries another node after [`CLIENT_TIMEOUT`] without a
+//! The cluster is one group of three replicas with the default timers, under the load of a few clients. Its network
+//! and disks are fast, unless [`Delays`] slow them down. Each measurement is a run of its own. A client tries another node after [`CLIENT_TIMEOUT`] without a
 //! response, so the result measures the group and not the clients' timeout.
 
 use std::fmt;
@@ -27,6 +27,14 @@ pub const CLIENT_TIMEOUT: u64 = 10_000;
 /// Heartbeat interval and election timeout, as shipped.
 const TIMERS: (Span, Span) = (Span::from_millis(75), Span::from_millis(250));
 
+/// Steady delays on top of those of a local network and a fast disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delays {
+    /// Between any two nodes.
+    pub round_trip: Span,
+    pub sync: Span,
+}
+
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Failovers {
     /// Durations of failovers detected by broken connections, in microseconds, ascending.
@@ -38,7 +46,14 @@ pub struct Failovers {
 }
 
 /// Measures `count` leader losses from seed `from` on this many threads. Ends early if `stop` says so.
-pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usize, stop: &AtomicBool) -> Failovers {
+pub fn measure(
+    simulation: &Simulation<'_>,
+    delays: Delays,
+    from: u64,
+    count: u64,
+    threads: usize,
+    stop: &AtomicBool,
+) -> Failovers {
     let next = AtomicU64::new(0);
     let found = Mutex::new(Failovers::default());
     let work = || {
@@ -48,7 +63,7 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
                 return;
             }
             let loss = if number.is_multiple_of(2) { LeaderLoss::Noticed } else { LeaderLoss::Silent };
-            let length = measure_one(simulation, from.wrapping_add(number), loss);
+            let length = measure_one(simulation, delays, from.wrapping_add(number), loss);
             let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
             match (length, loss) {
                 (None, _) => found.unanswered += 1,
@@ -69,13 +84,34 @@ pub fn measure(simulation: &Simulation<'_>, from: u64, count: u64, threads: usiz
 }
 
 /// The duration of one failover in microseconds, or nothing if no client had a response within a simulated minute.
-pub fn measure_one(simulation: &Simulation<'_>, seed: u64, loss: LeaderLoss) -> Option<u64> {
+pub fn measure_one(simulation: &Simulation<'_>, delays: Delays, seed: u64, loss: LeaderLoss) -> Option<u64> {
     let mut rng = Rng::new(seed);
-    let swarm = local_network(&mut rng);
+    let mut swarm = local_network(&mut rng);
+    swarm.network.link_delay = delays.round_trip.0 / 2;
+    swarm.disk.fixed_sync = delays.sync.0;
     let role_factory = (simulation.role_factory)(&swarm);
     // At a random point between two heartbeats, long after the group has started.
-    let at = 1_000_000 + rng.below(500_000);
+    let at = 1_000_000 + 10 * (delays.round_trip.0 + delays.sync.0) + rng.below(500_000);
     World::new(&swarm, role_factory.as_ref(), Checkers::none(), &mut rng, 0).measure(GroupId(1), loss, at)
+}
+
+/// Checks that a group replaces its leader, however slow its network and its disks are.
+///
+/// # Panics
+/// If a failover takes longer than ten round trips and ten syncs, besides the time to detect it.
+pub fn check_slow_failovers() {
+    const DETECTION: u64 = 1_000_000;
+    for (round_trip, sync) in [(0, 150), (0, 1000), (300, 2), (900, 2), (500, 500)] {
+        let delays = Delays { round_trip: Span::from_millis(round_trip), sync: Span::from_millis(sync) };
+        for (seed, loss) in [LeaderLoss::Noticed, LeaderLoss::Silent].into_iter().enumerate() {
+            let length = measure_one(&crate::roles::REAL, delays, seed as u64, loss);
+            let bound = DETECTION + 10 * (delays.round_trip.0 + delays.sync.0);
+            assert!(
+                length.is_some_and(|length| length <= bound),
+                "with a round trip of {round_trip} ms and syncs of {sync} ms, a failover took {length:?} µs (seed {seed})"
+            );
+        }
+    }
 }
 
 fn local_network(rng: &mut Rng) -> Swarm {
@@ -96,6 +132,7 @@ fn local_network(rng: &mut Rng) -> Swarm {
     clients.largest_batch = 1;
     clients.timeout = CLIENT_TIMEOUT;
     clients.deadline = 2_000_000;
+    swarm.wrong_majority = false;
     swarm.client_count = 8;
     swarm.safety = 60_000_000;
     swarm
@@ -133,7 +170,7 @@ mod tests {
     #[ignore = "slow: ./check.sh slow-tests"]
     fn failover_is_faster_after_a_broken_connection_than_after_silence() {
         const COUNT: u64 = test_rounds(48);
-        let few = |threads| measure(&REAL, 7, COUNT, threads, &AtomicBool::new(false));
+        let few = |threads| measure(&REAL, Delays::default(), 7, COUNT, threads, &AtomicBool::new(false));
         let found = few(1);
         assert_eq!(
             (found.noticed.len(), found.silent.len(), found.unanswered),
@@ -145,6 +182,11 @@ mod tests {
         // A silent leader is suspected no earlier than its timeout, minus the time since the last heartbeat.
         assert!(found.silent[0] > 150_000, "{found}");
         assert_eq!(few(3), found, "the number of threads changes nothing");
+    }
+
+    #[test]
+    fn a_group_replaces_its_leader_despite_long_links_and_slow_disks() {
+        check_slow_failovers();
     }
 
     #[test]

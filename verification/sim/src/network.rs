@@ -23,6 +23,8 @@ pub enum Endpoint {
 pub struct NetworkOptions {
     /// Mean delay, exponentially distributed, in microseconds.
     pub mean_delay: u64,
+    /// The fixed part of the delay between two nodes, in microseconds.
+    pub link_delay: u64,
     /// Per 1,000 messages: those lost.
     pub loss: u64,
     /// Per 1,000 messages: those that arrive twice.
@@ -50,6 +52,7 @@ impl NetworkOptions {
     pub fn without_faults(mean_delay: u64) -> NetworkOptions {
         NetworkOptions {
             mean_delay,
+            link_delay: 0,
             loss: 0,
             duplicate: 0,
             straggler: 0,
@@ -175,7 +178,9 @@ impl Network {
         let first = if straggles {
             outside_stream(now + between(rng, 1, options.straggler_delay.max(1)))
         } else {
-            let mut at = now + 1 + exponential(rng, options.mean_delay + delay);
+            let fixed =
+                if matches!((from, to), (Endpoint::Node(_), Endpoint::Node(_))) { options.link_delay } else { 0 };
+            let mut at = now + 1 + fixed + exponential(rng, options.mean_delay + delay);
             if at < state.clogged_until {
                 // A burst, in order or not.
                 at = state.clogged_until + if options.in_order { 0 } else { exponential(rng, options.mean_delay) };

@@ -14,6 +14,7 @@ use drachma_protocol::planted::plant;
 
 use crate::checkers::{Violation, ViolationClass, plans};
 use crate::disk::trials;
+use crate::failover;
 use crate::model::{self, ModelName, Options};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
@@ -93,9 +94,12 @@ fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
     })
 }
 
-/// Some bugs need damage beyond the simulator's budget, or a client that knows the log's layout. A scripted trial finds
-/// them.
+/// Some bugs need damage or delays beyond those that seeds draw, or a client that knows the log's layout. A scripted
+/// trial finds them.
 fn scripted(bug: Bug) -> Option<fn()> {
+    if bug == Bug::FixedElectionDeadline {
+        return Some(failover::check_slow_failovers);
+    }
     trials::of(bug).filter(|_| damage_for(bug).is_none())
 }
 
@@ -106,7 +110,7 @@ pub fn by_trial(bug: Bug, trial: fn()) -> Option<Violation> {
         panic::catch_unwind(trial).err()
     });
     let text = with.filter(|_| without.is_none())?.downcast_ref::<String>().cloned().unwrap_or_default();
-    Some(Violation { checker: "trial", class: ViolationClass::Safety, text })
+    Some(Violation { checker: "trial", class: class_of(bug), text })
 }
 
 /// Plants a bug and looks for it. Seeds that do not pass without the bug are ignored. A bug that only a model or a
@@ -151,8 +155,11 @@ fn by_model(bug: Bug, name: ModelName, bounds: &Options) -> Option<Violation> {
     let _planting = PlantedBugGuard::new(Some(bug));
     let report = model::check(name, bounds, &|_| {});
     let broken = report.verdicts.into_iter().find(model::PropertyResult::is_broken)?;
-    let class = if bug.impact() == BugImpact::Liveness { ViolationClass::Liveness } else { ViolationClass::Safety };
-    Some(Violation { checker: "model", class, text: broken.name.to_owned() })
+    Some(Violation { checker: "model", class: class_of(bug), text: broken.name.to_owned() })
+}
+
+fn class_of(bug: Bug) -> ViolationClass {
+    if bug.impact() == BugImpact::Liveness { ViolationClass::Liveness } else { ViolationClass::Safety }
 }
 
 /// Looks for a bug of the planner, with a seed that passes without it.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_formats::units;
+use drachma_protocol::time::Span;
 use drachma_sim::checkers::ViolationClass;
 use drachma_sim::failover;
 use drachma_sim::plan::Plan;
@@ -70,6 +71,12 @@ pub(crate) struct SimArgs {
         conflicts_with_all = ["seed", "seeds", "with", "trace"]
     )]
     pub failovers: Option<u64>,
+    /// With --failovers: the round trip between the nodes
+    #[arg(long, value_name = "DURATION", value_parser = short_delay, requires = "failovers")]
+    pub round_trip: Option<Span>,
+    /// With --failovers: the time of a sync
+    #[arg(long, value_name = "DURATION", value_parser = short_delay, requires = "failovers")]
+    pub sync: Option<Span>,
     /// Instead count the messages of idle clusters with this many groups, and of a shard's move, such as `3,30,100`
     #[arg(
         long,
@@ -211,8 +218,19 @@ fn run_seed(args: &SimArgs, plan: &Plan, format: Format, stop: &AtomicBool) -> O
     Ok(exit_of(failure.violation.class))
 }
 
+/// Parses a delay with which a failover ends within the simulated minute.
+fn short_delay(text: &str) -> Result<Span, String> {
+    let delay = units::parse(text).map_err(|error| error.to_string())?;
+    if delay > Duration::from_secs(2) {
+        return Err("expected at most 2s".to_owned());
+    }
+    Ok(Span(delay.as_micros() as u64))
+}
+
 fn failovers(args: &SimArgs, count: u64, format: Format, stop: &AtomicBool) -> Outcome {
-    let found = failover::measure(&REAL, args.from, count, threads(args), stop);
+    let delays =
+        failover::Delays { round_trip: args.round_trip.unwrap_or_default(), sync: args.sync.unwrap_or_default() };
+    let found = failover::measure(&REAL, delays, args.from, count, threads(args), stop);
     output::line(report::failovers(&found, format))?;
     Ok(match found.unanswered {
         _ if stop.load(Ordering::Relaxed) => Exit::Interrupted,

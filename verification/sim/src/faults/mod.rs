@@ -277,6 +277,8 @@ impl TrapPoint {
 pub struct DiskOptions {
     /// Mean duration of a sync, exponentially distributed, in microseconds.
     pub mean_sync: u64,
+    /// The fixed part of a sync's duration, in microseconds.
+    pub fixed_sync: u64,
     /// Per 1,000 syncs: those that take a hundred times as long.
     pub slow: u64,
     /// Per 1,000 losses of unsynced records: those that leave garbage at the end of the log.
@@ -429,6 +431,7 @@ impl Swarm {
             network: draw_network_options(rng),
             disk: DiskOptions {
                 mean_sync: pick(rng, &[50, 300, 2_000, 10_000]),
+                fixed_sync: 0,
                 slow: pick(rng, &[0, 0, 2, 20]),
                 torn: pick(rng, &[0, 0, 500, 1000]),
             },
@@ -686,6 +689,7 @@ fn draw_client_options(rng: &mut Rng, safety: u64) -> ClientOptions {
 fn draw_network_options(rng: &mut Rng) -> NetworkOptions {
     NetworkOptions {
         mean_delay: pick(rng, &[50, 300, 1_000, 5_000]),
+        link_delay: 0,
         loss: pick(rng, &[0, 0, 5, 50, 150]),
         duplicate: pick(rng, &[0, 0, 10, 100]),
         straggler: pick(rng, &[0, 0, 2, 20]),

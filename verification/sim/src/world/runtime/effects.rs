@@ -253,7 +253,7 @@ impl Runtime {
         let slowness = if !ctx.healed && permille(&mut ctx.rng, options.slow) { 100 } else { 1 };
         // A slow node's disk is slow, too. But a sync in progress at the healing must still end within the bound.
         let slowness = slowness.max(1 + cluster.nodes[node].step_duration / 20).min(100);
-        let at = ctx.now + 1 + exponential(&mut ctx.rng, options.mean_sync * slowness);
+        let at = ctx.now + 1 + options.fixed_sync + exponential(&mut ctx.rng, options.mean_sync * slowness);
         let boot = cluster.nodes[node].boot;
         ctx.schedule_at(at, Event::Synced { node, boot });
     }
