@@ -14,6 +14,7 @@
 //! | messages | [`message`] |
 //! | readers | [`stream`]: all changes in one order |
 
+pub mod delay;
 pub mod durable;
 pub mod format;
 pub mod ids;
