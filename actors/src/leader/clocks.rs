@@ -163,10 +163,14 @@ impl GroupClock {
         self.rounds.push_back((round, now));
     }
 
+    /// When a recent round of heartbeats to all began.
+    pub(super) fn round_start(&self, round: u64) -> Option<Time> {
+        self.rounds.iter().rev().find(|(of, _)| *of == round).map(|(_, asked)| *asked)
+    }
+
     /// Handles a response to a heartbeat; returns whether its reading was kept.
     pub(super) fn on_answer(&mut self, replica: ReplicaId, round: u64, clock: Date, now: Time) -> bool {
-        let asked = self.rounds.iter().find(|(of, _)| *of == round).map(|(_, asked)| *asked);
-        asked.is_some_and(|asked| self.add_reading(replica, clock, asked, now))
+        self.round_start(round).is_some_and(|asked| self.add_reading(replica, clock, asked, now))
     }
 
     /// Adds a reading of a replica's wall clock, taken between `asked` and `now`.

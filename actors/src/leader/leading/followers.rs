@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::message::members::{CopyProgress, FollowerStatus};
 use drachma_protocol::message::memory::Pressure;
@@ -47,6 +48,8 @@ pub(super) struct Follower {
     pub(super) synchronised: bool,
     pub(super) accepted: Slot,
     pub(super) last_heard: Time,
+    // The time from a heartbeat to its response, which waits for no disk.
+    pub(super) round_trip: DelayEstimate,
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
     pub(super) members: ReplicaId,
@@ -427,9 +430,19 @@ impl Followers {
         follower.promised.is_some().then_some(follower)
     }
 
-    /// Records the response to a heartbeat under this ballot. Returns the replica's id if it counts as a voter's.
-    pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
+    /// Records the response to a heartbeat under this ballot, which was `sent` then, if that is known. Returns the
+    /// replica's id if it counts as a voter's.
+    pub(super) fn on_heartbeat_ack(
+        &mut self,
+        node: NodeId,
+        ack: &HeartbeatAck,
+        sent: Option<Time>,
+        now: Time,
+    ) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.process_nonce, now)?;
+        if let Some(sent) = sent {
+            follower.round_trip.record(now.since(sent));
+        }
         // Not a maximum: a replica reports less after it finds a hole, so that witnesses keep the entries it needs.
         follower.chosen = ack.chosen;
         follower.members = follower.members.max(ack.members);

@@ -388,7 +388,8 @@ impl Leading {
             return;
         }
         let now = cx.common.now;
-        let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
+        let sent = self.replication.clock.clocks.round_start(ack.round);
+        let voter = self.replication.followers.on_heartbeat_ack(node, ack, sent, now);
         self.advance_member_changes(cx);
         let Some(voter) = voter else { return };
 
