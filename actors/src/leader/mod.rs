@@ -609,6 +609,7 @@ impl Role for Leader {
                 PhaseChange::Stay
             }
             Input::Link { node, up } => self.on_link(node, up, effects),
+            Input::Backlog(_) => PhaseChange::Stay,
             Input::Quarantine(slot) => {
                 self.is_quarantined = slot.is_some();
                 PhaseChange::Stay

@@ -760,7 +760,7 @@ impl Role for Replica {
                 members.on_groups(&groups, common.config.group);
                 rollback.on_groups(&groups, common.config.group);
             }
-            Input::Owners(_) | Input::Map(_) => {}
+            Input::Owners(_) | Input::Map(_) | Input::Backlog(_) => {}
             Input::Quarantine(slot) => executor.set_quarantine(slot),
             Input::Clock(date) => common.set_clock(date),
             Input::Space(disk) => {

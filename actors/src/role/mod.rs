@@ -56,6 +56,29 @@ use drachma_protocol::time::{Date, Span, Time};
 /// How often replicas get the wall-clock time of their node.
 pub const CLOCK_INTERVAL: Span = Span::from_millis(100);
 
+/// How often replicas and leaders get [`Input::Backlog`] while a backlog lasts. A shorter backlog is not reported.
+pub const BACKLOG_INTERVAL: Span = Span::from_millis(50);
+
+/// Bytes are flowing between this node and another one, but not as fast as they were sent: a long frame, or a queue of
+/// frames, is on its way. Later messages in that direction wait behind it, whatever their group, so their absence is no
+/// sign of a failure.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Backlog {
+    /// The other node.
+    pub node: NodeId,
+    pub direction: Direction,
+    /// When it began. A message that was overdue by then is not behind it.
+    pub since: Time,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Direction {
+    /// The bytes are arriving from the other node.
+    Inbound,
+    /// The other node reports that this node's bytes are arriving.
+    Outbound,
+}
+
 /// The free space on a node's disk, in bytes. As it shrinks, the least important writers stop first.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct FreeSpace {
@@ -157,6 +180,9 @@ pub enum Input {
         /// Whether the node is reachable now.
         up: bool,
     },
+    /// A connection has a backlog, and makes progress. The replicas and leaders of all groups on both nodes get it
+    /// every [`BACKLOG_INTERVAL`]. It may go on for ever, so a role must limit how long it waits because of it.
+    Backlog(Backlog),
     /// All groups in the node's cluster map. All roles but the leader get them when they start, and after each change.
     Groups(Vec<GroupFact>),
     /// Owners of shards in the node's cluster map. Coordinators get all of them after the groups, and new ones at once.

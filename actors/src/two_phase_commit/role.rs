@@ -423,6 +423,7 @@ impl<S: ServingRole> Role for GroupRole<S> {
             | Input::Memory(_)
             | Input::LogDamaged(_)
             | Input::SnapshotDue
+            | Input::Backlog(_)
             | Input::SnapshotAbandoned
             | Input::HistoryDamaged { .. }
             | Input::SnapshotDamaged(_)
