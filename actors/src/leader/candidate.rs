@@ -23,6 +23,7 @@ use crate::paxos::peer_progress::{AcceptedPosition, PeerProgress};
 use crate::role::local::ApplyProgress;
 use crate::role::{Event, LocalMessage, Timer};
 use drachma_ledger::RESTORED_SLOT;
+use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use drachma_protocol::log::claim::Claim;
 use drachma_protocol::log::lineage::Leadership;
@@ -37,7 +38,7 @@ use drachma_protocol::wire::codec::Nothing;
 use super::LeaderConfig;
 use super::clocks::GroupClock;
 use super::common::{Common, Context, PhaseChange};
-use super::response_times::{ElectionRequest, MAX_TIMEOUT};
+use super::response_times::ElectionRequest;
 
 /// Time after which a missing promise is requested again.
 const RETRY_INTERVAL: Span = Span::from_millis(50);

@@ -95,7 +95,7 @@ impl LeaderConfig {
 pub struct PipelineLimits {
     /// Maximum number of commands in an entry. 1 turns batching off.
     pub entry_commands: usize,
-    /// Maximum number of entries that are proposed but not chosen. 1 turns pipelining off.
+    /// The number of entries that may be proposed but not chosen; more, if choosing takes long. 1 turns pipelining off.
     pub window_slots: usize,
 }
 

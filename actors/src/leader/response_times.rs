@@ -9,13 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, NodeId};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
-/// The longest timeout that measurements lead to. A candidate waits twice as long, which suffices for syncs of 3 s. A
-/// higher limit would let a disk that hung once delay the next election for longer.
-pub(super) const MAX_TIMEOUT: Span = Span::from_millis(8_000);
 /// The number of expired requests whose answers are still recognised.
 const EXPIRED_REQUESTS: usize = 16;
 

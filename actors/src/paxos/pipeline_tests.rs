@@ -42,6 +42,27 @@ fn commands_that_meet_a_full_window_share_the_next_entry() {
 }
 
 #[test]
+fn with_long_round_trips_further_entries_leave_at_intervals() {
+    for (window_slots, expected) in [(8, [8, 9, 10, 11]), (1, [1, 1, 1, 1])] {
+        let mut group = TestGroup::new(3);
+        group.set_pipeline(PipelineLimits { window_slots, ..PipelineLimits::default() });
+        for line in ["quiet", "run 1000", "transfer n1 1", "time 100", "deliver"] {
+            group.command(line);
+        }
+        for id in 2..=TRANSFERS {
+            group.command(&format!("transfer n1 {id}"));
+        }
+        let mut in_flight = Vec::new();
+        for id in 21..25 {
+            in_flight.push(group.leader_status(N1).in_flight);
+            group.command(&format!("transfer n1 {id}"));
+            group.command("time 5");
+        }
+        assert_eq!(in_flight, expected);
+    }
+}
+
+#[test]
 fn without_batching_each_entry_has_one_command() {
     let limits = PipelineLimits { entry_commands: 1, ..PipelineLimits::default() };
     assert_eq!(round_trips(limits), [(8, 8), (8, 8), (4, 4)]);

@@ -25,9 +25,6 @@ use crate::paxos::membership::Membership;
 use crate::paxos::peer_progress::AcceptedPosition;
 use crate::role::{Share, Shortage};
 
-/// Minimum interval between sending the same entries to the same follower again.
-const RESEND_AFTER: Span = Span::from_millis(10);
-
 /// The followers of a leader, whether they vote or not, including its own replica.
 #[derive(Clone, Debug)]
 pub(super) struct Followers {
@@ -36,6 +33,8 @@ pub(super) struct Followers {
     all: BTreeMap<NodeId, Follower>,
     // Numbers the requests for promises.
     last_request: u64,
+    // The last round of heartbeats that has begun.
+    last_round: u64,
 }
 
 /// What a leader knows about the replica on a node.
@@ -57,11 +56,21 @@ pub(super) struct Follower {
     health: Option<FollowerHealth>,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
-    // The missing entries last sent to it, and when.
-    resent: Option<(Range<Slot>, Time)>,
+    resent: Option<Resent>,
     process: Option<FollowerProcess>,
     // The first request for a promise whose response counts. Responses to earlier ones are of a replaced replica.
     first_request: u64,
+}
+
+/// Missing entries that are on their way to a follower, however long that takes.
+///
+/// A connection delivers in order. So they have arrived, or are lost, once the follower responds to a later round of
+/// heartbeats. Until then its requests for them were made before they could arrive.
+#[derive(Clone, Debug)]
+struct Resent {
+    slots: Range<Slot>,
+    // The last round that began before they were sent.
+    round: u64,
 }
 
 /// The state of a follower's disk and memory.
@@ -195,7 +204,7 @@ impl FollowerProcess {
 impl Followers {
     /// Creates an empty set, which [`update_members`](Self::update_members) fills.
     pub(super) fn new(common: &Common) -> Followers {
-        Followers { own: common.config.node, all: BTreeMap::new(), last_request: 0 }
+        Followers { own: common.config.node, all: BTreeMap::new(), last_request: 0, last_round: 0 }
     }
 
     pub(super) fn get(&self, node: NodeId) -> Option<&Follower> {
@@ -443,6 +452,7 @@ impl Followers {
         if let Some(sent) = sent {
             follower.round_trip.record(now.since(sent));
         }
+        follower.resent.take_if(|resent| resent.round < ack.round);
         // Not a maximum: a replica reports less after it finds a hole, so that witnesses keep the entries it needs.
         follower.chosen = ack.chosen;
         follower.members = follower.members.max(ack.members);
@@ -501,15 +511,20 @@ impl Followers {
         follower.process.expect("a replica counts with its process").process_nonce
     }
 
-    /// Records that these missing entries were sent to a follower.
-    pub(super) fn on_resent(&mut self, node: NodeId, slots: Range<Slot>, now: Time) {
-        self.all.entry(node).and_modify(|follower| follower.resent = Some((slots, now)));
+    /// Records that a round of heartbeats begins.
+    pub(super) fn on_round(&mut self, round: u64) {
+        self.last_round = round;
     }
 
-    /// Whether a missing entry was sent to a follower so recently that it may still arrive.
-    pub(super) fn is_resent(&self, node: NodeId, slot: Slot, now: Time) -> bool {
-        let is_coming = |(slots, at): &(Range<Slot>, Time)| slots.contains(&slot) && now < *at + RESEND_AFTER;
-        self.get(node).and_then(|follower| follower.resent.as_ref()).is_some_and(is_coming)
+    /// Records that these missing entries were sent to a follower.
+    pub(super) fn on_resent(&mut self, node: NodeId, slots: Range<Slot>) {
+        let resent = Resent { slots, round: self.last_round };
+        self.all.entry(node).and_modify(|follower| follower.resent = Some(resent));
+    }
+
+    /// Whether a missing entry was sent to a follower, and may still arrive.
+    pub(super) fn is_resent(&self, node: NodeId, slot: Slot) -> bool {
+        self.get(node).and_then(|follower| follower.resent.as_ref()).is_some_and(|resent| resent.slots.contains(&slot))
     }
 
     /// Asserts the invariants that hold between two inputs. `length` is that of the leader's log.
@@ -569,7 +584,7 @@ mod tests {
     fn a_late_promise_of_a_replaced_replica_does_not_count() {
         let node = NodeId(3);
         let all = BTreeMap::from([(node, Follower::new(Time(0)))]);
-        let mut followers = Followers { own: NodeId(1), all, last_request: 4 };
+        let mut followers = Followers { own: NodeId(1), all, last_request: 4, last_round: 0 };
         let is_news =
             |followers: &Followers, request_number| followers.all[&node].is_new_promise(&promise(request_number, 7));
         assert!(is_news(&followers, 0), "a promise of the election may come late");

@@ -3,7 +3,8 @@
 //! This is phase 2 of Multi-Paxos. [`Leading`] connects these parts:
 //!
 //! - **The log.** [`replication`] appends entries, synchronises the other logs and counts acknowledgements.
-//!   [`followers`] tracks the other replicas, and [`log_clock`] advances log time.
+//!   [`followers`] tracks the other replicas, [`pacing`] fits the windows to the delay, and [`log_clock`] advances log
+//!   time.
 //! - **Writes.** [`clients`] converts requests, [`batch`] queues commands, and [`commands`] packs them into entries and
 //!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`load_shedding`]
 //!   refuses writes when memory or disks are full.
@@ -33,6 +34,7 @@ mod log_clock;
 mod member_change;
 mod member_plan;
 mod open_shards;
+mod pacing;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod reads;
@@ -290,14 +292,19 @@ impl Leading {
         let gathering = self.commands.batch_delay.deadline();
         [self.replication.deadline(), expiry, gathering, self.handovers.deadline(), self.acks.deadline()]
             .into_iter()
+            .chain([self.replication.pacer.deadline(), self.rounds.pacer.deadline()])
             .flatten()
             .fold(self.rounds.deadline().min(self.health.deadline()), Time::min)
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) -> PhaseChange {
         let now = cx.common.now;
-        if self.commands.batch_delay.on_timer(now) {
+        let has_gathered = self.commands.batch_delay.on_timer(now);
+        if self.replication.pacer.on_timer(now) || has_gathered {
             self.propose(cx);
+        }
+        if self.rounds.pacer.on_timer(now) {
+            self.start_read_round(cx);
         }
         self.replication.on_timer(cx);
         self.acks.on_timer(now, cx.effects);
@@ -415,14 +422,15 @@ impl Leading {
             }
         }
 
-        if let Some(round) = self.rounds.on_ack(voter, ack.round, &cx.common.membership) {
+        self.rounds.on_ack(voter, ack.round, &cx.common.membership);
+        while let Some(round) = self.rounds.take_confirmed(&cx.common.membership) {
             round.answer(&mut self.acks, cx);
             self.acknowledge(cx);
             self.start_read_round(cx);
         }
     }
 
-    /// Begins a round for the reads and other requests that have arrived, unless one is in progress.
+    /// Begins a round for the reads and other requests that have arrived, unless too many are in progress.
     fn start_read_round(&mut self, cx: &mut Context<'_>) {
         if !self.is_serving() {
             return;

@@ -10,7 +10,7 @@ use crate::leader::common::Context;
 impl Leading {
     /// Answers the reads and other requests that have arrived without asking a quorum.
     pub(super) fn answer_unconfirmed(&mut self, cx: &mut Context<'_>) {
-        if let Some(round) = self.rounds.collect(self.replication.log().chosen(), cx.common.now) {
+        if let Some(round) = self.rounds.collect(self.replication.log().chosen()) {
             round.answer(&mut self.acks, cx);
             self.acknowledge(cx);
         }

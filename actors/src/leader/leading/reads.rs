@@ -1,6 +1,6 @@
 //! Confirms reads: if a quorum responds to a round of heartbeats that began after a read arrived, no other leader had
 //! been elected by then. One round confirms all waiting requests; those that arrive meanwhile wait for the
-//! next one.
+//! next one. If round trips are long, rounds [overlap](super::pacing).
 //!
 //! This is Raft's read index (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 6.4). A newer leader
 //! needs promises from a majority, and a replica that has made such a promise no longer acknowledges this leader's
@@ -10,9 +10,10 @@
 //! Only a quorum is asked: the one that responded first when all were last asked. If it takes too long, all are asked,
 //! which determines another quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use drachma_ledger::collections::usage::UsageByUser;
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::{NodeId, Origin, ReplicaId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
@@ -24,6 +25,7 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
 use super::consistency_levels::{PendingAcks, level_deadline};
+use super::pacing::Pacer;
 use super::replication::Replication;
 use crate::leader::common::Context;
 use crate::paxos::membership::Membership;
@@ -35,7 +37,7 @@ const READS_LIMIT: usize = 65_536;
 /// Maximum number of requests for the group's position that wait for confirmation, or for every replica.
 const POSITIONS_LIMIT: usize = 65_536;
 
-/// Time after which the fastest quorum is replaced if it has not responded.
+/// Minimum time after which the fastest quorum is replaced if it has not responded.
 const FAST_QUORUM_TIMEOUT: Span = Span::from_millis(5);
 
 /// The rounds of heartbeats of a leader.
@@ -44,15 +46,16 @@ pub(super) struct ReadRounds {
     last: u64,
     // The latest time for the next round to all.
     next_heartbeat: Time,
-    // The last round to all, with its responses, until a quorum has responded.
+    // A round to all, and who has responded to it or to a later one, until that is a quorum.
     full_round: Option<u64>,
     answered: BTreeSet<ReplicaId>,
     // The first quorum that responded to such a round.
     fastest: BTreeSet<ReplicaId>,
     // Requests that arrived since the last round for requests began.
     arrived: Requests,
-    // The current round for requests.
-    open: Option<ReadRound>,
+    // The rounds for requests that no quorum has responded to, oldest first.
+    open: VecDeque<ReadRound>,
+    pub(super) pacer: Pacer,
 }
 
 /// Requests that are answered when a quorum has confirmed the leader.
@@ -89,7 +92,11 @@ pub(super) struct ReadRound {
 
 impl Requests {
     fn is_empty(&self) -> bool {
-        self.reads.is_empty() && self.positions.is_empty() && self.read_indexes.is_empty()
+        self.len() == 0
+    }
+
+    fn len(&self) -> usize {
+        self.reads.len() + self.positions.len() + self.read_indexes.len()
     }
 }
 
@@ -125,9 +132,9 @@ impl ReadRounds {
         if !read.by().may_take(1, UsageByUser::pool(&[&self.arrived.readers], read.by().user(), READS_LIMIT)) {
             return refuse(read.origin(), effects);
         }
-        // A read must not join the round in progress, whose responses may have been sent before it arrived.
+        // A read must not join a round in progress, whose responses may have been sent before it arrived.
         let round = planted!(
-            Bug::ReadJoinsRound => self.open.as_mut().map_or(&mut self.arrived, |open| &mut open.requests),
+            Bug::ReadJoinsRound => self.open.back_mut().map_or(&mut self.arrived, |open| &mut open.requests),
             else &mut self.arrived
         );
         round.readers.add(read.by().user(), 1);
@@ -160,43 +167,49 @@ impl ReadRounds {
         self.arrived.read_indexes.insert(node, request);
     }
 
-    /// Begins a round for the requests that have arrived, unless one is in progress.
+    /// Begins a round for the requests that have arrived, unless too many are in progress. It asks the fastest quorum,
+    /// or all if none is known.
     pub(super) fn start(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
-        if let Some(round) = self.collect(replication.log().chosen(), cx.common.now) {
-            self.open = Some(round);
-            self.ask_fastest(replication, cx);
+        let Some(mut round) = self.collect(replication.log().chosen()) else { return };
+        let now = cx.common.now;
+        let membership = &cx.common.membership;
+        let nodes: Vec<NodeId> = self.fastest.iter().filter_map(|replica| membership.node(*replica)).collect();
+        let followers = nodes.iter().filter_map(|node| replication.followers.get(*node));
+        let round_trip =
+            followers.map(|follower| follower.round_trip).max_by_key(DelayEstimate::mean).unwrap_or_default();
+        self.pacer.on_full(round_trip.mean().unwrap_or_default(), now);
+
+        if membership.is_quorum(|replica| self.fastest.contains(&replica)) {
+            round.ask_all_at = Some(now + round_trip.timeout(FAST_QUORUM_TIMEOUT));
+            self.last += 1;
+            replication.send_heartbeats(self.last, nodes, Vec::new(), cx);
+        } else {
+            self.broadcast_heartbeat(replication, cx);
         }
+        self.open.push_back(round);
     }
 
-    /// The next round for the requests that have arrived, unless there are none or one is in progress.
-    pub(super) fn collect(&mut self, at: Slot, now: Time) -> Option<ReadRound> {
-        if self.open.is_some() || self.arrived.is_empty() {
+    /// The next round for the requests that have arrived, unless there are none or too many rounds are in progress.
+    pub(super) fn collect(&mut self, at: Slot) -> Option<ReadRound> {
+        if self.arrived.is_empty() || !self.has_capacity() {
             return None;
         }
-        let number = self.last + 1;
-        let ask_all_at = Some(now + FAST_QUORUM_TIMEOUT);
-        let answered = BTreeSet::new();
-        Some(ReadRound { number, ask_all_at, answered, at, requests: std::mem::take(&mut self.arrived) })
+        let requests = std::mem::take(&mut self.arrived);
+        Some(ReadRound { number: self.last + 1, ask_all_at: None, answered: BTreeSet::new(), at, requests })
     }
 
-    /// Sends heartbeats to the fastest quorum, or to all if none is known.
-    fn ask_fastest(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
-        let membership = &cx.common.membership;
-        let fastest = &self.fastest;
-        if !membership.is_quorum(|replica| fastest.contains(&replica)) {
-            return self.broadcast_heartbeat(replication, cx);
-        }
-        let nodes: Vec<NodeId> = fastest.iter().filter_map(|replica| membership.node(*replica)).collect();
-        self.last += 1;
-        replication.send_heartbeats(self.last, nodes, Vec::new(), cx);
+    fn has_capacity(&self) -> bool {
+        let Some(overlapping) = self.open.len().checked_sub(1) else { return true };
+        // Each round may hold as many requests as may wait, so overlapping must not multiply their memory.
+        self.pacer.allows(overlapping) && self.open.iter().map(|open| open.requests.len()).sum::<usize>() < READS_LIMIT
     }
 
     pub(super) fn broadcast_heartbeat(&mut self, replication: &mut Replication, cx: &mut Context<'_>) {
         self.last += 1;
         self.next_heartbeat = cx.common.now + cx.common.config.heartbeat;
-        self.full_round = Some(self.last);
-        self.answered.clear();
-        if let Some(open) = &mut self.open {
+        // The responses to an earlier round may still be on their way.
+        self.full_round.get_or_insert(self.last);
+        for open in &mut self.open {
             open.ask_all_at = None;
         }
         replication.broadcast_heartbeat(self.last, cx);
@@ -204,7 +217,7 @@ impl ReadRounds {
 
     /// When to send heartbeats to all: at regular intervals, or because the fastest quorum takes too long.
     pub(super) fn deadline(&self) -> Time {
-        let ask_all_at = self.open.as_ref().and_then(|open| open.ask_all_at);
+        let ask_all_at = self.open.iter().filter_map(|open| open.ask_all_at).min();
         ask_all_at.map_or(self.next_heartbeat, |ask_all_at| ask_all_at.min(self.next_heartbeat))
     }
 
@@ -217,20 +230,25 @@ impl ReadRounds {
         self.broadcast_heartbeat(replication, cx);
     }
 
-    /// Handles a member's response to a round. Returns the round for requests once a quorum has responded to it.
-    pub(super) fn on_ack(&mut self, voter: ReplicaId, round: u64, membership: &Membership) -> Option<ReadRound> {
+    /// Handles a member's response to a round.
+    pub(super) fn on_ack(&mut self, voter: ReplicaId, round: u64, membership: &Membership) {
         self.update_fastest(voter, round, membership);
-        let open = self.open.as_mut()?;
-        if planted!(Bug::OlderRoundConfirms => false, else round < open.number) {
-            return None; // The round began before these requests arrived.
+        for open in &mut self.open {
+            // An older round began before these requests arrived.
+            if planted!(Bug::OlderRoundConfirms => true, else round >= open.number) {
+                open.answered.insert(voter);
+            }
         }
-        open.answered.insert(voter);
-        self.open.take_if(|open| membership.is_quorum(|replica| open.answered.contains(&replica)))
+    }
+
+    /// The oldest round for requests, if a quorum has responded to it.
+    pub(super) fn take_confirmed(&mut self, membership: &Membership) -> Option<ReadRound> {
+        self.open.pop_front_if(|open| membership.is_quorum(|replica| open.answered.contains(&replica)))
     }
 
     /// Updates the fastest quorum after a response.
     fn update_fastest(&mut self, voter: ReplicaId, round: u64, membership: &Membership) {
-        if self.full_round != Some(round) {
+        if self.full_round.is_none_or(|full_round| round < full_round) {
             return;
         }
         self.answered.insert(voter);
@@ -241,15 +259,15 @@ impl ReadRounds {
     }
 
     pub(super) fn check(&self) {
-        assert!(self.open.as_ref().is_none_or(|open| open.number <= self.last), "an open round has begun");
+        assert!(self.open.back().is_none_or(|open| open.number <= self.last), "an open round has begun");
         assert!(self.full_round.is_some() || self.answered.is_empty(), "only an open round has responses");
     }
 
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let arrived = self.arrived;
-        let open = self.open.map(|open| open.requests).unwrap_or_default();
-        let reads = arrived.reads.into_iter().chain(open.reads).map(|read| read.origin());
-        reads.chain(arrived.positions.into_iter().chain(open.positions).map(|position| position.origin))
+        let all = std::iter::once(self.arrived).chain(self.open.into_iter().map(|open| open.requests));
+        all.flat_map(|Requests { reads, positions, .. }| {
+            reads.into_iter().map(|read| read.origin()).chain(positions.into_iter().map(|position| position.origin))
+        })
     }
 }
 

@@ -12,6 +12,7 @@
 mod count_acceptances;
 mod send_accepts;
 
+use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::paxos::{
@@ -22,8 +23,8 @@ use drachma_protocol::time::{Span, Time};
 
 use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
+use super::pacing::Pacer;
 use crate::leader::common::{Common, Context};
-use crate::leader::response_times::MAX_TIMEOUT;
 use crate::paxos::window::LogWindow;
 use crate::paxos::{PART_BYTES, split_into_parts};
 use crate::role::{Event, Timer};
@@ -41,8 +42,9 @@ const NEAR_BYTES: usize = 8 * 1024 * 1024;
 pub(super) struct Replication {
     ballot: Ballot,
     log: LogWindow,
-    // Maximum number of entries that are proposed but not chosen.
+    // The number of entries that may be proposed but not chosen, and the further ones if choosing takes long.
     window_slots: usize,
+    pub(super) pacer: Pacer,
     pub(super) clock: LogClock,
     pub(super) followers: Followers,
     // The chosen length last sent to the followers, and when to send the next.
@@ -63,6 +65,7 @@ impl Replication {
             announced_chosen: log.chosen(),
             log,
             window_slots: common.config.pipeline.window_slots,
+            pacer: Pacer::default(),
             clock,
             followers: Followers::new(common),
             commit_at: None,
@@ -106,7 +109,8 @@ impl Replication {
             return false;
         }
         let open = self.in_flight();
-        open == 0 || (open < self.window_slots && self.log.bytes_from(chosen) < WINDOW_BYTES)
+        let has_place = open.checked_sub(self.window_slots).is_none_or(|further| self.pacer.allows(further));
+        open == 0 || (has_place && self.log.bytes_from(chosen) < WINDOW_BYTES)
     }
 
     /// Synchronises a replica that has promised and has `chosen` entries. If it is far behind, it first fetches chosen
@@ -117,6 +121,7 @@ impl Replication {
         }
 
         let process_nonce = self.followers.on_synchronised(node);
+        self.followers.on_resent(node, chosen..chosen.next());
         let from = chosen.min(self.log.length());
         let entries = self.log.entries_from(from, self.log.length(), usize::MAX);
         let parts = split_into_parts(&entries);
@@ -199,12 +204,13 @@ impl Replication {
 
     /// Sends a round of heartbeats to these nodes.
     pub(super) fn send_heartbeats(
-        &self,
+        &mut self,
         round: u64,
         nodes: Vec<NodeId>,
         acknowledged: Vec<Acknowledged>,
         cx: &mut Context<'_>,
     ) {
+        self.followers.on_round(round);
         let length = self.log.length();
         let chosen = self.log.chosen();
         let succession = self.followers.succession();

@@ -43,6 +43,10 @@ impl Replication {
 
         self.log.append(entry.clone());
         self.timed_entry.get_or_insert((slot, now));
+        // A window of one entry is meant to turn pipelining off.
+        if self.in_flight() >= self.window_slots && self.window_slots > 1 {
+            self.pacer.on_full(self.commit_time, now);
+        }
         self.announced_chosen = chosen;
         self.commit_at = None; // The entry carries the chosen length.
         let accept = Accept { ballot: self.ballot, slot, chosen, entry };
@@ -61,18 +65,17 @@ impl Replication {
         if self.followers.heard_from(node, missing.process_nonce, now).is_none() {
             return self.prepare_late(node, cx); // It has not promised, or has restarted since.
         }
-        if self.followers.is_resent(node, missing.from, now) {
+        if self.followers.is_resent(node, missing.from) {
             return;
         }
-        let mut until = missing.from.next();
         if !missing.synchronised {
             self.synchronise(node, missing.from, cx);
         } else if missing.from < self.log.start() {
             self.hint_chosen(node, missing.from, cx);
         } else {
-            until = until.max(self.resend(node, missing.from, cx));
+            let until = self.resend(node, missing.from, cx);
+            self.followers.on_resent(node, missing.from..until);
         }
-        self.followers.on_resent(node, missing.from..until, now);
     }
 
     /// Resends entries; returns the position after the last.
