@@ -87,8 +87,8 @@ pub fn measure(
 pub fn measure_one(simulation: &Simulation<'_>, delays: Delays, seed: u64, loss: LeaderLoss) -> Option<u64> {
     let mut rng = Rng::new(seed);
     let mut swarm = local_network(&mut rng);
-    swarm.network.link_delay = delays.round_trip.0 / 2;
-    swarm.disk.fixed_sync = delays.sync.0;
+    swarm.slowness.round_trip = delays.round_trip.0;
+    swarm.slowness.sync = delays.sync.0;
     let role_factory = (simulation.role_factory)(&swarm);
     // At a random point between two heartbeats, long after the group has started.
     let at = 1_000_000 + 10 * (delays.round_trip.0 + delays.sync.0) + rng.below(500_000);

@@ -59,6 +59,7 @@ pub mod shape;
 pub mod shard_mover;
 pub mod shop;
 pub mod shrink;
+pub mod slowness;
 pub mod trace;
 pub mod trace_event;
 mod trace_rows;

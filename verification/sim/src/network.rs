@@ -3,6 +3,8 @@
 //! Two endpoints are joined by a connection, each direction of which is a stream of frames. When a connection breaks,
 //! the frames in flight in the broken direction are lost, and a new connection takes a while. Duplicates and stragglers
 //! bypass the stream: they stand for frames from older connections.
+//!
+//! A link may also have a steady delay and a bandwidth. These are not faults, so the healing leaves them as they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +25,6 @@ pub enum Endpoint {
 pub struct NetworkOptions {
     /// Mean delay, exponentially distributed, in microseconds.
     pub mean_delay: u64,
-    /// The fixed part of the delay between two nodes, in microseconds.
-    pub link_delay: u64,
     /// Per 1,000 messages: those lost.
     pub loss: u64,
     /// Per 1,000 messages: those that arrive twice.
@@ -52,7 +52,6 @@ impl NetworkOptions {
     pub fn without_faults(mean_delay: u64) -> NetworkOptions {
         NetworkOptions {
             mean_delay,
-            link_delay: 0,
             loss: 0,
             duplicate: 0,
             straggler: 0,
@@ -134,6 +133,12 @@ struct LinkState {
     // The number of partitions that cut the link.
     cuts: u32,
     clogged_until: u64,
+    // The steady delay, in microseconds.
+    delay: u64,
+    // In bytes per second.
+    bandwidth: Option<u64>,
+    // When the last byte that waits for the bandwidth will have left.
+    busy_until: u64,
     // The last arrival, if order is preserved.
     last: u64,
     // The number of the current connection.
@@ -165,27 +170,43 @@ impl Network {
         Network { options, rng, links: BTreeMap::new() }
     }
 
-    /// Decides what happens to a message sent now.
-    pub fn send(&mut self, now: u64, from: Endpoint, to: Endpoint) -> Delivery {
+    /// Sets the steady delay of one direction, in microseconds. Unlike a fault's delay, it reorders nothing.
+    pub fn set_delay(&mut self, link: Link, delay: u64) {
+        self.links.entry(link).or_default().delay = delay;
+    }
+
+    /// Sets the bandwidth of one direction in bytes per second, or removes the limit. Frames then queue in order.
+    pub fn set_bandwidth(&mut self, link: Link, bandwidth: Option<u64>) {
+        self.links.entry(link).or_default().bandwidth = bandwidth;
+    }
+
+    /// The steady delay of one direction, in microseconds.
+    pub fn delay(&self, link: Link) -> u64 {
+        self.links.get(&link).map_or(0, |state| state.delay)
+    }
+
+    /// Decides what happens to a frame of `bytes` that is sent now.
+    pub fn send(&mut self, now: u64, from: Endpoint, to: Endpoint, bytes: usize) -> Delivery {
         let Network { options, rng, links } = self;
         let state = links.entry((from, to)).or_default();
         let LinkFaultRates { loss, duplicate, corrupt, truncate, delay } = LinkFaultRates::worst(&state.faults);
         if state.cuts > 0 || now < state.broken_until || permille(rng, options.loss + u64::from(loss)) {
             return Delivery::default();
         }
+        let duration = state.bandwidth.map_or(0, |bandwidth| bytes as u64 * 1_000_000 / bandwidth.max(1));
+        state.busy_until = state.busy_until.max(now) + duration;
+        let earliest = state.busy_until + state.delay;
         let outside_stream = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
         let straggles = permille(rng, options.straggler);
         let first = if straggles {
-            outside_stream(now + between(rng, 1, options.straggler_delay.max(1)))
+            outside_stream(earliest + between(rng, 1, options.straggler_delay.max(1)))
         } else {
-            let fixed =
-                if matches!((from, to), (Endpoint::Node(_), Endpoint::Node(_))) { options.link_delay } else { 0 };
-            let mut at = now + 1 + fixed + exponential(rng, options.mean_delay + delay);
+            let mut at = earliest + 1 + exponential(rng, options.mean_delay + delay);
             if at < state.clogged_until {
                 // A burst, in order or not.
                 at = state.clogged_until + if options.in_order { 0 } else { exponential(rng, options.mean_delay) };
             }
-            if options.in_order && delay == 0 {
+            if (options.in_order || state.bandwidth.is_some()) && delay == 0 {
                 at = at.max(state.last);
                 state.last = at;
             }
@@ -199,7 +220,7 @@ impl Network {
             Some(Arrival { at, connection: Some(state.connection), damage })
         };
         let second = permille(rng, options.duplicate + u64::from(duplicate))
-            .then(|| now + exponential(rng, options.mean_delay * 20) + 1);
+            .then(|| earliest + exponential(rng, options.mean_delay * 20) + 1);
         Delivery { first, second: second.and_then(outside_stream), straggles }
     }
 
@@ -263,6 +284,10 @@ impl Network {
         let state = self.links.entry(link).or_default();
         state.connection += 1;
         state.broken_until = until;
+        if state.bandwidth.is_some() {
+            state.busy_until = now;
+            state.last = now;
+        }
         state.stream = ReceiveBuffer::default();
         self.links.entry((to, from)).or_default().broken_until = until;
     }
@@ -358,13 +383,13 @@ mod tests {
     }
 
     fn arrival(network: &mut Network, now: u64) -> Option<u64> {
-        network.send(now, A, B).first.map(|arrival| arrival.at)
+        network.send(now, A, B, 1).first.map(|arrival| arrival.at)
     }
 
     #[test]
     fn messages_are_lost_and_doubled_at_their_rates() {
         let mut network = network(NetworkOptions { loss: 100, duplicate: 200, ..calm() });
-        let deliveries: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B)).collect();
+        let deliveries: Vec<Delivery> = (0..1000).map(|_| network.send(0, A, B, 1)).collect();
         let lost = deliveries.iter().filter(|delivery| delivery.first.is_none()).count();
         let doubled = deliveries.iter().filter(|delivery| delivery.second.is_some()).count();
         assert!((50..150).contains(&lost), "{lost}");
@@ -378,10 +403,10 @@ mod tests {
         network.cut(&links);
         network.cut(&links);
         network.heal_cut(&links);
-        assert_eq!(network.send(0, A, B), Delivery::default());
-        assert!(network.send(0, B, A).first.is_some());
+        assert_eq!(network.send(0, A, B, 1), Delivery::default());
+        assert!(network.send(0, B, A, 1).first.is_some());
         network.heal_cut(&links);
-        assert!(network.send(0, A, B).first.is_some());
+        assert!(network.send(0, A, B, 1).first.is_some());
     }
 
     #[test]
@@ -390,14 +415,14 @@ mod tests {
         network.cut(&BTreeSet::from([(A, B), (B, A)]));
         network.heal(0, &BTreeSet::from([(A, B)]));
         assert!(network.is_cut((A, B)) && !network.is_cut((B, A)));
-        assert!(network.send(0, B, A).first.is_some());
+        assert!(network.send(0, B, A, 1).first.is_some());
     }
 
     #[test]
     fn healing_does_not_wait_for_what_is_clogged() {
         let mut network = network(calm());
         network.clog((A, B), 1_000_000);
-        let connection = network.send(0, A, B).first.and_then(|arrival| arrival.connection).unwrap();
+        let connection = network.send(0, A, B, 1).first.and_then(|arrival| arrival.connection).unwrap();
         network.heal(5, &BTreeSet::new());
         assert!(!network.is_connected((A, B), connection));
         assert!(arrival(&mut network, 5).is_some_and(|at| at < 1_000_000));
@@ -424,15 +449,28 @@ mod tests {
     }
 
     #[test]
+    fn frames_queue_on_a_narrow_link_even_after_the_healing() {
+        let mut network = network(NetworkOptions::without_faults(0));
+        network.set_delay((A, B), 50_000);
+        network.set_bandwidth((A, B), Some(1_000));
+        network.heal(0, &BTreeSet::new());
+        let mut millis = |now, from, to, bytes| network.send(now, from, to, bytes).first.unwrap().at / 1_000;
+        assert_eq!(millis(0, A, B, 2_000), 2_050);
+        assert_eq!(millis(0, A, B, 10), 2_060);
+        assert_eq!(millis(0, B, A, 2_000), 0);
+        assert_eq!(millis(3_000_000, A, B, 10), 3_060);
+    }
+
+    #[test]
     fn a_broken_connection_loses_the_frames_in_flight_in_its_direction() {
         let mut network = network(calm());
         let connection_of = |delivery: Delivery| delivery.first.and_then(|arrival| arrival.connection).unwrap();
-        let there = connection_of(network.send(0, A, B));
-        let back = connection_of(network.send(0, B, A));
+        let there = connection_of(network.send(0, A, B, 1));
+        let back = connection_of(network.send(0, B, A, 1));
         network.disconnect(5, (A, B));
         assert!(!network.is_connected((A, B), there) && network.is_connected((B, A), back));
-        assert_eq!(network.send(5, A, B), Delivery::default(), "not connected yet");
-        assert!(network.send(1000, A, B).first.is_some());
+        assert_eq!(network.send(5, A, B, 1), Delivery::default(), "not connected yet");
+        assert!(network.send(1000, A, B, 1).first.is_some());
     }
 
     #[test]

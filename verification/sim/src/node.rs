@@ -166,6 +166,8 @@ pub struct Node {
     pub last_step_time: Time,
     /// Duration of each of its steps in microseconds, usually 0.
     pub step_duration: u64,
+    /// The steady part of each sync of its disk in microseconds, usually 0. It outlasts restarts and the healing.
+    pub sync_time: u64,
     /// A step that takes time is in progress.
     pub busy: bool,
     /// Its roles; none while it is down.
@@ -243,6 +245,7 @@ impl Node {
             clocks: Clock::new(NOMINAL),
             last_step_time: Time(0),
             step_duration: 0,
+            sync_time: 0,
             busy: false,
             role_slots: Vec::new(),
             up: false,

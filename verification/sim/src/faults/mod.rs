@@ -24,6 +24,7 @@ use crate::clock::Drift;
 use crate::draw::{between, pick};
 use crate::network::NetworkOptions;
 use crate::shape::ClusterShape;
+use crate::slowness::Slowness;
 
 /// A kind of fault with a duration. Permanent faults of the network are in [`NetworkOptions`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -277,8 +278,6 @@ impl TrapPoint {
 pub struct DiskOptions {
     /// Mean duration of a sync, exponentially distributed, in microseconds.
     pub mean_sync: u64,
-    /// The fixed part of a sync's duration, in microseconds.
-    pub fixed_sync: u64,
     /// Per 1,000 syncs: those that take a hundred times as long.
     pub slow: u64,
     /// Per 1,000 losses of unsynced records: those that leave garbage at the end of the log.
@@ -311,6 +310,8 @@ pub struct Swarm {
     pub shape: ClusterShape,
     pub network: NetworkOptions,
     pub disk: DiskOptions,
+    /// Only a [`Plan`](crate::plan::Plan) draws it.
+    pub slowness: Slowness,
     /// The damage to stored files. Only a [`Plan`](crate::plan::Plan) draws it.
     pub bit_rot: BitRotOptions,
     pub kinds: Vec<FaultKind>,
@@ -431,10 +432,10 @@ impl Swarm {
             network: draw_network_options(rng),
             disk: DiskOptions {
                 mean_sync: pick(rng, &[50, 300, 2_000, 10_000]),
-                fixed_sync: 0,
                 slow: pick(rng, &[0, 0, 2, 20]),
                 torn: pick(rng, &[0, 0, 500, 1000]),
             },
+            slowness: Slowness::default(),
             bit_rot: BitRotOptions::default(),
             kinds,
             skipped: SkippedFaults::default(),
@@ -689,7 +690,6 @@ fn draw_client_options(rng: &mut Rng, safety: u64) -> ClientOptions {
 fn draw_network_options(rng: &mut Rng) -> NetworkOptions {
     NetworkOptions {
         mean_delay: pick(rng, &[50, 300, 1_000, 5_000]),
-        link_delay: 0,
         loss: pick(rng, &[0, 0, 5, 50, 150]),
         duplicate: pick(rng, &[0, 0, 10, 100]),
         straggler: pick(rng, &[0, 0, 2, 20]),

@@ -66,9 +66,11 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(swarm: &Swarm, node_rng: Rng, network_rng: Rng) -> Cluster {
+        let mut network = Network::new(swarm.network.clone(), network_rng);
+        swarm.slowness.apply_to_links(&mut network, &swarm.shape.nodes());
         Cluster {
             nodes: Nodes::new(swarm, node_rng),
-            transport: Transport::new(Network::new(swarm.network.clone(), network_rng)),
+            transport: Transport::new(network),
             traps: Traps::default(),
             memberships: Memberships::new(swarm.shape.cluster().groups),
             shards: ShardTracker::new(&swarm.shape),

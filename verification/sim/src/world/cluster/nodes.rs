@@ -26,6 +26,7 @@ impl Nodes {
         let mut nodes = Vec::new();
         for id in swarm.shape.nodes() {
             let mut node = Node::new(id, &swarm.shape, rng.fork());
+            node.sync_time = swarm.slowness.sync_of(id);
             node.clocks = Clock::new(swarm.drift.draw(&mut node.rng));
             // A separate stream, so that the node's other draws do not depend on this.
             let mut own = Rng::new(node.rng.clone().next_u64() ^ 0x6c61_7465);

@@ -89,7 +89,8 @@ impl Transport {
             None if soon => FAST_DETECTION,
             None => SLOW_DETECTION,
         };
-        let delay = exponential(&mut ctx.rng, mean);
+        let link = (Endpoint::Node(peer), Endpoint::Node(nodes[watcher].id));
+        let delay = self.network.delay(link) + exponential(&mut ctx.rng, mean);
         ctx.schedule_in(1 + delay, Event::Link { node: watcher, boot, peer, change });
     }
 
@@ -234,7 +235,7 @@ impl Transport {
         }
         self.frames_sent = self.frames_sent.wrapping_add(1);
         let traced = TracedMessage { number: self.frames_sent, ..traced };
-        let delivery = self.network.send(ctx.now, sender, receiver);
+        let delivery = self.network.send(ctx.now, sender, receiver, frame.len());
         if delivery.first.is_none() {
             ctx.record(b"lost", || TraceEvent::Lost(traced));
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Lost));

@@ -253,7 +253,7 @@ impl Runtime {
         let slowness = if !ctx.healed && permille(&mut ctx.rng, options.slow) { 100 } else { 1 };
         // A slow node's disk is slow, too. But a sync in progress at the healing must still end within the bound.
         let slowness = slowness.max(1 + cluster.nodes[node].step_duration / 20).min(100);
-        let at = ctx.now + 1 + options.fixed_sync + exponential(&mut ctx.rng, options.mean_sync * slowness);
+        let at = ctx.now + 1 + cluster.nodes[node].sync_time + exponential(&mut ctx.rng, options.mean_sync * slowness);
         let boot = cluster.nodes[node].boot;
         ctx.schedule_at(at, Event::Synced { node, boot });
     }
@@ -405,7 +405,7 @@ fn start_snapshot(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize, rol
         Err(error) => return cluster.on_disk_failure(ctx, node, &error),
     };
     let longest = if !ctx.healed && ctx.rng.chance(30) { LONGEST_SNAPSHOT } else { LONGEST_SNAPSHOT / 50 };
-    let at = ctx.now + between(&mut ctx.rng, 1_000, longest);
+    let at = ctx.now + cluster.nodes[node].sync_time + between(&mut ctx.rng, 1_000, longest);
     ctx.schedule_at(at, Event::Snapshotted { node, boot, role_slot, slot, bytes });
 }
 

@@ -112,7 +112,8 @@ impl ClusterMaps {
                 }
                 MapSyncOutput::Owners(owners) => cluster.nodes[node].notify_owners(0, &owners),
                 MapSyncOutput::Save(map) => {
-                    let delay = exponential(&mut self.rng, 2 * ctx.swarm.disk.mean_sync);
+                    let delay =
+                        2 * cluster.nodes[node].sync_time + exponential(&mut self.rng, 2 * ctx.swarm.disk.mean_sync);
                     ctx.schedule_in(1 + delay, Event::MapSaved { node, boot, map });
                 }
                 MapSyncOutput::Access(list) => access::store(ctx, &mut cluster.nodes, self, node, list),
@@ -129,7 +130,8 @@ impl ClusterMaps {
         let Some(peer) = cluster.nodes.index_of(to) else { return };
         let from = sender.id;
         let is_linked = [from, to].iter().all(|node| sender.disk.map.node(*node).is_some_and(|fact| !fact.is_removed));
-        let is_cut = cluster.transport.network.is_cut((Endpoint::Node(from), Endpoint::Node(to)));
+        let link = (Endpoint::Node(from), Endpoint::Node(to));
+        let is_cut = cluster.transport.network.is_cut(link);
         if !is_linked || is_cut || sender.paused || !cluster.nodes[peer].is_up() {
             return;
         }
@@ -141,7 +143,8 @@ impl ClusterMaps {
         let straggles = !ctx.healed && permille(rng, options.straggler);
         let delay =
             if straggles { rng.below(options.straggler_delay + 1) } else { exponential(rng, options.mean_delay) };
-        ctx.schedule_in(1 + delay, Event::Map { node: peer, from, message: message.clone() });
+        let steady_delay = cluster.transport.network.delay(link);
+        ctx.schedule_in(1 + steady_delay + delay, Event::Map { node: peer, from, message: message.clone() });
     }
 
     /// Every running node begins a round of map sync.
