@@ -14,7 +14,7 @@ use drachma_protocol::time::{Span, Time};
 use super::common::{Common, Context, KnownLeader, PhaseChange};
 use super::failure_detector::FailureDetector;
 use super::response_times::ElectionRequest;
-use crate::role::{Event, Timer};
+use crate::role::{Backlog, Direction, Event, Timer};
 
 /// Interval for repeating the request, because the others may notice the loss a little later.
 const RETRY_INTERVAL: Span = Span::from_millis(20);
@@ -140,9 +140,24 @@ impl Context<'_> {
     }
 
     pub(super) fn on_pre_vote(&mut self, node: NodeId, request: &PreVoteRequest, leads: bool) {
+        if self.common.leader.is_some_and(|leader| leader.node == node) {
+            self.common.failure_detector.on_leader_resigned();
+        }
         let lost = !leads && self.common.has_lost_leader();
         let reply = PreVoteReply { round: request.round, lost, ballot: self.common.ballots.highest };
         self.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteReply(reply));
+    }
+
+    /// Postpones the suspicion if the leader's heartbeats may be waiting behind a backlog. `until` is when this role
+    /// would have suspected it.
+    pub(super) fn on_backlog(&mut self, backlog: &Backlog, until: Time) -> PhaseChange {
+        let common = &mut *self.common;
+        let is_from_leader =
+            backlog.direction == Direction::Inbound && common.leader.is_some_and(|leader| leader.node == backlog.node);
+        if !is_from_leader || !common.failure_detector.on_backlog(backlog, common.now) {
+            return PhaseChange::Stay;
+        }
+        PhaseChange::Follow { until: until.max(common.election_deadline()), notify: false }
     }
 
     /// Handles a broken connection to the leader's process, which probably has failed. `until` is when this role would

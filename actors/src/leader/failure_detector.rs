@@ -1,18 +1,35 @@
 //! Decides when to suspect a silent leader. A wrong suspicion costs an election, but never safety.
+//!
+//! Heartbeats share their connection with the entries, so they are late while a large entry is on its way. A
+//! [`Backlog`] that makes progress therefore counts as a sign of life, for a limited time.
 
 use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{NodeId, ReplicaId};
 use drachma_protocol::time::{Span, Time};
 
+use crate::role::Backlog;
+
+/// The longest silence that a backlog excuses, so that a trickle cannot keep a useless leader in office. The largest
+/// entry takes 34 s to reach two followers through one link of 2 Mbit/s.
+const MAX_EXCUSED_SILENCE: Span = Span::from_millis(40_000);
 /// How long each replica in the succession waits for the previous one.
 const SUCCESSION_STEP: Span = Span::from_millis(60);
+
+/// Whether a node's next message may be waiting behind `backlog`. The last one arrived at `last_heard`, and the next
+/// one was due within `timeout`.
+pub(super) fn excuses_silence(backlog: &Backlog, last_heard: Time, timeout: Span, now: Time) -> bool {
+    backlog.since < last_heard + timeout && now.since(last_heard) < MAX_EXCUSED_SILENCE
+}
 
 /// Suspects a leader, depending on the measured rhythm of its heartbeats.
 #[derive(Clone, Debug)]
 pub(super) struct FailureDetector {
     min_timeout: Span,
-    last_heartbeat: Time,
+    // `None` if no further heartbeat is on its way.
+    last_heartbeat: Option<Time>,
+    // The last heartbeat, or the last report of a backlog that holds up the next one.
+    last_sign_of_life: Time,
     // Moving averages of the interval between heartbeats and of its deviation, in microseconds (Jacobson, 1988).
     gap: u64,
     deviation: u64,
@@ -26,14 +43,23 @@ impl FailureDetector {
     pub(super) fn new(min_timeout: Span) -> FailureDetector {
         let succession = Vec::new();
         let down = BTreeSet::new();
-        FailureDetector { min_timeout, last_heartbeat: Time(0), gap: 0, deviation: 0, succession, down }
+        FailureDetector {
+            min_timeout,
+            last_heartbeat: None,
+            last_sign_of_life: Time(0),
+            gap: 0,
+            deviation: 0,
+            succession,
+            down,
+        }
     }
 
     /// Records a heartbeat. `succession` is the order in which replicas should campaign if the leader fails.
     pub(super) fn on_heartbeat(&mut self, now: Time, succession: Vec<ReplicaId>) {
-        assert!(now >= self.last_heartbeat, "time does not go back");
-        let gap = now.since(self.last_heartbeat).0.min(self.min_timeout.0 * 4);
-        self.last_heartbeat = now;
+        assert!(now >= self.last_sign_of_life, "time does not go back");
+        let gap = now.since(self.last_sign_of_life).0.min(self.min_timeout.0 * 4);
+        self.last_heartbeat = Some(now);
+        self.last_sign_of_life = now;
         self.succession = succession;
         if self.gap == 0 {
             self.gap = gap.min(self.min_timeout.0);
@@ -43,6 +69,21 @@ impl FailureDetector {
         let error = gap.abs_diff(self.gap);
         self.gap = (self.gap * 7 + gap) / 8;
         self.deviation = (self.deviation * 3 + error) / 4;
+    }
+
+    /// Records a backlog from the leader's node. Returns whether it counts as a sign of life.
+    pub(super) fn on_backlog(&mut self, backlog: &Backlog, now: Time) -> bool {
+        let is_excused = self.last_heartbeat.is_some_and(|last| excuses_silence(backlog, last, self.timeout(), now));
+        let counts = is_excused && !self.is_down(backlog.node);
+        if counts {
+            self.last_sign_of_life = now;
+        }
+        counts
+    }
+
+    /// Records that the leader has stepped down, so that the backlog of its node's other groups excuses nothing.
+    pub(super) fn on_leader_resigned(&mut self) {
+        self.last_heartbeat = None;
     }
 
     /// Records that a connection was made or lost.
@@ -59,14 +100,14 @@ impl FailureDetector {
     }
 
     pub(super) fn suspects(&self, node: NodeId, now: Time) -> bool {
-        self.is_down(node) || now.since(self.last_heartbeat) >= self.timeout()
+        self.is_down(node) || now.since(self.last_sign_of_life) >= self.timeout()
     }
 
     /// When the replica `me` suspects the leader if no heartbeat arrives: later for each position in the succession.
     /// `spread` is a random number below [`FailureDetector::SPREAD`].
     pub(super) fn election_deadline(&self, me: Option<ReplicaId>, now: Time, spread: u64) -> Time {
         let stagger = Span(SUCCESSION_STEP.0 * self.rank(me));
-        self.last_heartbeat.max(now) + self.timeout() + stagger + Span(spread)
+        self.last_sign_of_life.max(now) + self.timeout() + stagger + Span(spread)
     }
 
     /// Maximum random delay of a suspicion, in microseconds.

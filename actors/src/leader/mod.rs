@@ -41,7 +41,7 @@ use crate::paxos::can_apply;
 use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
 use crate::role::local::{HeartbeatSeen, MembersApplied};
-use crate::role::{Effects, Event, Input, LocalMessage, Message, ReplyQueue, Role, RoleSummary, Timer};
+use crate::role::{Backlog, Effects, Event, Input, LocalMessage, Message, ReplyQueue, Role, RoleSummary, Timer};
 use backoff::ElectionBackoff;
 use candidate::Candidate;
 use common::{Ballots, Common, Context, KnownLeader, PhaseChange};
@@ -554,6 +554,19 @@ impl Leader {
         }
     }
 
+    fn on_backlog(&mut self, backlog: &Backlog, effects: &mut Effects) -> PhaseChange {
+        let (state, mut cx) = self.split(effects);
+        match state {
+            LeaderState::Following { until } => cx.on_backlog(backlog, *until),
+            LeaderState::PreVote(_) => cx.on_backlog(backlog, cx.common.now),
+            LeaderState::Candidate(_) => PhaseChange::Stay,
+            LeaderState::Leading(leading) => {
+                leading.on_backlog(backlog, cx.common);
+                PhaseChange::Stay
+            }
+        }
+    }
+
     fn on_timer(&mut self, effects: &mut Effects) -> PhaseChange {
         self.watchers.on_timer(&mut Context { common: &mut self.common, effects });
         let (state, mut cx) = self.split(effects);
@@ -609,7 +622,7 @@ impl Role for Leader {
                 PhaseChange::Stay
             }
             Input::Link { node, up } => self.on_link(node, up, effects),
-            Input::Backlog(_) => PhaseChange::Stay,
+            Input::Backlog(backlog) => self.on_backlog(&backlog, effects),
             Input::Quarantine(slot) => {
                 self.is_quarantined = slot.is_some();
                 PhaseChange::Stay

@@ -190,6 +190,8 @@
 //! [`Members`]: drachma_protocol::model::Members
 
 #[cfg(test)]
+mod backlog_tests;
+#[cfg(test)]
 mod hang_tests;
 pub(crate) mod horizon;
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(crate) struct TestGroup {
     founders: Vec<NodeId>,
     first_members: Option<Vec<Member>>,
 
-    now: Time,
+    pub(crate) now: Time,
     // The messages in flight, each with its sender and its receiver.
     wires: VecDeque<(Address, Address, PaxosMessage)>,
     // The links that lose all messages, in both directions.

@@ -21,9 +21,10 @@ use drachma_protocol::time::{Span, Time};
 
 use crate::leader::candidate::PromisedReplica;
 use crate::leader::common::Common;
+use crate::leader::failure_detector::excuses_silence;
 use crate::paxos::membership::Membership;
 use crate::paxos::peer_progress::AcceptedPosition;
-use crate::role::{Share, Shortage};
+use crate::role::{Backlog, Share, Shortage};
 
 /// The followers of a leader, whether they vote or not, including its own replica.
 #[derive(Clone, Debug)]
@@ -47,6 +48,8 @@ pub(super) struct Follower {
     pub(super) synchronised: bool,
     pub(super) accepted: Slot,
     pub(super) last_heard: Time,
+    // The last report of a backlog that holds up its responses, or the heartbeats that ask for them.
+    last_backlog: Time,
     // The time from a heartbeat to its response, which waits for no disk.
     pub(super) round_trip: DelayEstimate,
     // The chosen length and the version of the members on its disk.
@@ -153,11 +156,17 @@ impl Follower {
 
     /// Whether it has promised, and responded recently.
     fn responds(&self, common: &Common) -> bool {
-        self.has_responded_within(common.config.leader_timeout, common.now)
+        self.promised.is_some() && common.now.since(self.last_heard) < common.config.leader_timeout
     }
 
-    fn has_responded_within(&self, timeout: Span, now: Time) -> bool {
-        self.promised.is_some() && now.since(self.last_heard) < timeout
+    /// The silence after which it no longer counts for the quorum. One lost packet stalls a connection for a round trip.
+    fn silence_limit(&self, floor: Span) -> Span {
+        self.round_trip.upper_bound().max(floor)
+    }
+
+    /// Whether it has promised, and has responded recently or is held up by a backlog.
+    fn shows_life(&self, timeout: Span, now: Time) -> bool {
+        self.promised.is_some() && now.since(self.last_heard.max(self.last_backlog)) < self.silence_limit(timeout)
     }
 
     pub(super) fn knows_it_votes(&self, common: &Common) -> bool {
@@ -345,12 +354,12 @@ impl Followers {
         order.into_iter().filter_map(|(_, follower)| follower.voter).collect()
     }
 
-    /// Whether a quorum of these members has responded within `timeout`. A follower that does not support their format
-    /// version accepts nothing, so it must not keep this leader in office.
+    /// Whether a quorum of these members has shown life within `timeout`, or within its round trip if that is longer. A
+    /// follower that does not support their format version accepts nothing, so it must not keep this leader in
+    /// office.
     pub(super) fn hears_quorum(&self, membership: &Membership, timeout: Span, now: Time) -> bool {
         let version = membership.format_version().unwrap_or_default();
-        let counts =
-            |follower: &Follower| follower.has_responded_within(timeout, now) && !follower.is_older_than(version);
+        let counts = |follower: &Follower| follower.shows_life(timeout, now) && !follower.is_older_than(version);
         membership.is_quorum_of(|member| self.member(member).is_some_and(counts))
     }
 
@@ -372,6 +381,15 @@ impl Followers {
             copy: follower.health.and_then(|health| health.copy),
         };
         self.iter().map(status).collect()
+    }
+
+    /// Records a backlog in either direction.
+    pub(super) fn on_backlog(&mut self, backlog: &Backlog, common: &Common) {
+        let Some(follower) = self.all.get_mut(&backlog.node) else { return };
+        let timeout = follower.silence_limit(common.config.leader_timeout);
+        if excuses_silence(backlog, follower.last_heard, timeout, common.now) {
+            follower.last_backlog = common.now;
+        }
     }
 
     pub(super) fn on_link_lost(&mut self, node: NodeId, now: Time) {

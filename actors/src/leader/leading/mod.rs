@@ -62,7 +62,7 @@ use super::common::{Common, Context, KnownLeader, PhaseChange};
 use crate::paxos::peer_progress::AcceptedPosition;
 use crate::paxos::window::LogWindow;
 use crate::role::local::{CutTicket, PendingRead, Serve};
-use crate::role::{Effect, Event, LocalMessage, RoleSummary, Shortage, Timer};
+use crate::role::{Backlog, Effect, Event, LocalMessage, RoleSummary, Shortage, Timer};
 use commands::{Commands, OVERLOADED};
 use consistency_levels::PendingAcks;
 use digests::Digests;
@@ -567,6 +567,10 @@ impl Leading {
         self.replication.followers.on_link_lost(node, cx.common.now);
         let step = self.handovers.on_link_lost(node, &self.replication, cx);
         self.after_handover_step(step, cx)
+    }
+
+    pub(super) fn on_backlog(&mut self, backlog: &Backlog, common: &Common) {
+        self.replication.followers.on_backlog(backlog, common);
     }
 
     fn after_handover_step(&mut self, step: HandoverAction, cx: &mut Context<'_>) -> PhaseChange {
