@@ -97,6 +97,17 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
     assert!(matches!(tunnel.receive(), Received::Closed), "a removed user loses the tunnel");
 }
 
+#[test]
+fn among_nodes_only_voters_tunnel_and_only_to_voters() {
+    let cluster = TestCluster::start("voter-tunnels", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+    let mut tunnel = ask_for_tunnel(cluster.raw_client_as("n3", N1), N2);
+    assert!(matches!(tunnel.receive(), Received::Tunnel));
+    for (caller, target) in [("n4", N2), ("n3", NodeId(4))] {
+        let refusal = ask_for_tunnel(cluster.raw_client_as(caller, N1), target).expect_goodbye();
+        assert_eq!(refusal, ConnectionRefusal::Unreachable, "{caller} to {target}");
+    }
+}
+
 /// A network namespace, in which one port is forwarded to the cluster. A test starts its cluster, and then runs itself
 /// again in the namespace, where it acts as a client outside the cluster's network.
 struct NetworkNamespace {

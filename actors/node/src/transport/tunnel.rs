@@ -16,6 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::ServerState;
+use super::admission::certified_node;
 use super::hello::goodbye;
 use super::owner::OwnerUsage;
 use super::slots::ConnectionSlot;
@@ -23,8 +24,9 @@ use crate::process::clock::duration;
 
 /// Maximum number of bytes per read, in each direction.
 const CHUNK: usize = 16 * 1024;
-/// Timeout for connecting to the other node.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for connecting to the other node: twice the longest supported round trip. It does not back off, because the
+/// other node is usually down, and the client waits for the refusal.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A tunnel from a client's connection. It counts against the limits until it is dropped.
 struct Tunnel<'a> {
@@ -44,7 +46,7 @@ pub(super) async fn serve(
     node: NodeId,
 ) -> Result<(), Goodbye> {
     let open = async {
-        let tunnel = Tunnel::admit(server, slot)?;
+        let tunnel = Tunnel::admit(server, slot, node)?;
         Ok((tunnel, connect(server, node).await?))
     };
     let (tunnel, mut target) = open.await.inspect_err(|_| server.counters.tunnels_refused.increment())?;
@@ -74,18 +76,21 @@ async fn connect(server: &ServerState, node: NodeId) -> Result<TcpStream, Goodby
 }
 
 impl<'a> Tunnel<'a> {
-    fn admit(server: &'a ServerState, slot: &'a ConnectionSlot) -> Result<Tunnel<'a>, Goodbye> {
+    fn admit(server: &'a ServerState, slot: &'a ConnectionSlot, target: NodeId) -> Result<Tunnel<'a>, Goodbye> {
         if server.security.is_some() && slot.certificate.is_none() {
             return Err(goodbye(ConnectionRefusal::Stranger, "a tunnel needs a certificate: name your identity file"));
         }
-        // A joining node chooses its own address, and could so reach any port that this machine reaches.
-        if server
-            .security
-            .as_ref()
-            .zip(slot.certificate.as_ref())
-            .is_some_and(|(tls, certificate)| tls.node_of(certificate).is_some())
-        {
-            return Err(goodbye(ConnectionRefusal::Unreachable, "tunnels are only for users, not for nodes"));
+        // A node's HTTP API needs a way around a broken link. But a joining node chooses its own address, and could so
+        // reach any port that this machine reaches. Voters were admitted by an operator, and are trusted with the log.
+        if let Some(caller) = certified_node(server, slot) {
+            let map = server.identity.view.map();
+            let is_voter = |node: NodeId| map.open_groups().any(|fact| fact.voters.contains(&node));
+            if !is_voter(caller) || !is_voter(target) {
+                return Err(goodbye(
+                    ConnectionRefusal::Unreachable,
+                    "among nodes, only voters may tunnel, and only to voters",
+                ));
+            }
         }
         let usage = server.slots.usage(slot);
         if !server.tunnels.admits(&slot.grant.borrow(), Some(usage.tunnels.get()), 1) {
