@@ -55,6 +55,7 @@ pub(crate) async fn console(args: &ConsoleArgs, context: &Context, globals: &Glo
         access: Access::Console { code },
         is_loopback: true,
         is_cut_off: Default::default(),
+        is_isolated: Default::default(),
         stopping: Default::default(),
         memory: usize::MAX,
     });

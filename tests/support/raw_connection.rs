@@ -145,6 +145,7 @@ impl RawConnection {
         };
         match frame.kind {
             FrameKind::Welcome => Received::Welcome,
+            FrameKind::Backlog => self.receive(),
             FrameKind::Tunnel => Received::Tunnel,
             FrameKind::Response => Received::Answer(frame.correlation, frame.value().expect("a response")),
             FrameKind::Goodbye => Received::Goodbye(frame.value().expect("a goodbye")),

@@ -135,12 +135,10 @@ pub struct NodeLimits {
     pub http_connections: usize,
     /// Minimum idle time after which a client may be replaced by another.
     pub idle: Span,
-    /// Timeout for the Hello of a connection.
+    /// Timeout for the TLS handshake of a connection, and again for its Hello. Each takes one round trip at most.
     pub hello: Span,
-    /// Timeout for the rest of a client's frame.
+    /// Timeout for the rest of a frame. The largest one takes 17 s at 2 Mbit/s.
     pub frame: Span,
-    /// Timeout for the rest of a peer's frame. If its length was damaged, everything received meanwhile is lost.
-    pub peer_frame: Span,
     /// How long a client may leave its responses unread once its socket is full.
     pub unread: Span,
     /// Maximum number of unanswered requests per connection. Beyond it the node does not read the connection.
@@ -182,7 +180,6 @@ impl Default for NodeLimits {
             idle: Span::from_millis(1_000),
             hello: Span::from_millis(5_000),
             frame: Span::from_millis(60_000),
-            peer_frame: Span::from_millis(15_000),
             unread: Span::from_millis(30_000),
             requests_per_client: 64 * 1_024,
             request_bytes_per_client: 8 * MIB,

@@ -48,6 +48,11 @@ pub enum FrameKind {
     Goodbye = 3,
     /// The state of a node without data, or an order of `cluster init` to it.
     Bootstrap = 4,
+    /// A node checks its connection to a peer, which echoes the frame. The body is a `Span`: an upper bound of the round
+    /// trip.
+    Probe = 5,
+    /// The peer reports that it is still receiving earlier frames. The body is a `Span`: how long that has lasted.
+    Backlog = 6,
     Request = 16,
     Response = 17,
     /// A client asks for a tunnel to the node in the body, or has got it. The rest of the connection belongs to that
@@ -73,11 +78,13 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    pub const ALL: [FrameKind; 16] = [
+    pub const ALL: [FrameKind; 18] = [
         FrameKind::Hello,
         FrameKind::Welcome,
         FrameKind::Goodbye,
         FrameKind::Bootstrap,
+        FrameKind::Probe,
+        FrameKind::Backlog,
         FrameKind::Request,
         FrameKind::Response,
         FrameKind::Tunnel,

@@ -456,10 +456,11 @@ fn every_kind_of_frame_is_listed_with_its_limit() {
     let page = page();
     let rows = rows(&page, "| 20.. | body |\n");
     let limit = |kind| match kind {
-        FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye => "4 KiB",
+        FrameKind::Hello | FrameKind::Welcome | FrameKind::Goodbye | FrameKind::Backlog => "4 KiB",
         FrameKind::Request | FrameKind::Response | FrameKind::Tunnel | FrameKind::Bootstrap => "4 MiB",
         FrameKind::Paxos | FrameKind::Txn | FrameKind::Cluster | FrameKind::Report => "4 MiB + 64 KiB",
         FrameKind::Digest
+        | FrameKind::Probe
         | FrameKind::Announcement
         | FrameKind::News
         | FrameKind::AccessWanted

@@ -1,6 +1,7 @@
 //! An authenticated request with its parameters and its body, and the response to it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
@@ -17,7 +18,7 @@ use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::budget::Charge;
 use crate::guard::{closing_response, refuse};
@@ -45,6 +46,9 @@ const RECORDS_AT_ONCE: u32 = 128;
 /// How long a request waits for the cluster, in seconds: by default, and at most.
 const DEFAULT_WAIT_SECS: u64 = 5;
 pub(crate) const MAX_WAIT_SECS: u64 = 30;
+/// How long a request waits for an isolated node to reconnect, and then for the cluster if it has not. This is short, so
+/// that the caller turns to another node, but not zero, because the caller may know first that the outage has ended.
+const ISOLATED_WAIT: Duration = Duration::from_millis(200);
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -113,7 +117,14 @@ impl Call {
             body.clear();
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
-        let deadline = Instant::now() + wait(&parts.headers);
+        let mut deadline = Instant::now() + wait(&parts.headers);
+        if shared.is_isolated.load(Ordering::Relaxed) && !waits_while_isolated(&parts) {
+            // Boxed, because it is rare.
+            Box::pin(sleep(ISOLATED_WAIT)).await;
+            if shared.is_isolated.load(Ordering::Relaxed) {
+                deadline = Instant::now() + ISOLATED_WAIT;
+            }
+        }
         Ok((
             Call { shared: Arc::clone(shared), token_client, grant, headers: parts.headers, body, deadline, charge },
             pairs,
@@ -352,6 +363,12 @@ fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
         let (_, seconds) = preference.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
         seconds.trim().trim_matches('"').parse().ok()
     })
+}
+
+/// Whether a request needs no quorum, or may be a long poll.
+fn waits_while_isolated(parts: &Parts) -> bool {
+    matches!(parts.uri.path(), "/v1/cluster" | "/v1/whoami")
+        || (parts.method == Method::GET && preferred_seconds(&parts.headers).is_some())
 }
 
 fn wait(headers: &HeaderMap) -> Duration {

@@ -59,6 +59,9 @@ pub struct ServiceConfig {
     pub is_loopback: bool,
     /// Set while its node reaches no group's majority. `GET /v1/health` then fails.
     pub is_cut_off: Arc<AtomicBool>,
+    /// Set while its node has lost the links to every group's majority. The check then fails, too, and requests do not
+    /// wait for the cluster.
+    pub is_isolated: Arc<AtomicBool>,
     /// Cancelled when its node stops. Long polls then end with their cursors.
     pub stopping: CancellationToken,
     /// The bytes that requests in progress should take. It is clamped to between 136 and 256 MiB.
@@ -85,6 +88,7 @@ struct ServiceState {
     users: Users,
     cluster: String,
     is_cut_off: Arc<AtomicBool>,
+    is_isolated: Arc<AtomicBool>,
     stopping: CancellationToken,
 }
 
@@ -96,10 +100,10 @@ pub type Service = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + 
 /// # Panics
 /// If `config.options.cluster` is not set.
 pub fn service(config: ServiceConfig) -> Service {
-    let ServiceConfig { options, access, is_loopback, is_cut_off, stopping, memory } = config;
+    let ServiceConfig { options, access, is_loopback, is_cut_off, is_isolated, stopping, memory } = config;
     let cluster = options.cluster.expect("the options of an HTTP server name its cluster");
     let users = Users::new(options, access, memory);
-    let shared = Arc::new(ServiceState { users, cluster: cluster.to_string(), is_cut_off, stopping });
+    let shared = Arc::new(ServiceState { users, cluster: cluster.to_string(), is_cut_off, is_isolated, stopping });
     let routes: Router = api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

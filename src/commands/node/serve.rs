@@ -145,12 +145,13 @@ fn api(config: &NodeConfig) -> HttpApiFactory {
     };
     let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
     let memory = usize::try_from(config.memory.buffers()).unwrap_or(usize::MAX);
-    Box::new(move |tokens, is_cut_off, stopping| {
+    Box::new(move |tokens, outage, stopping| {
         drachma_http::service(ServiceConfig {
             options,
             access: Access::Tokens(tokens),
             is_loopback,
-            is_cut_off,
+            is_cut_off: outage.is_cut_off,
+            is_isolated: outage.is_isolated,
             stopping,
             memory,
         })

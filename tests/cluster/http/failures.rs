@@ -1,5 +1,7 @@
 //! The API while a group has no quorum, and after all nodes have crashed.
 
+use std::time::{Duration, Instant};
+
 use drachma_protocol::ids::NodeId;
 use serde_json::json;
 
@@ -19,6 +21,7 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     cluster.local.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     a_node_that_is_cut_off_shows_nothing_as_current(&api, &now);
     Reply::read(poll).assert_problem(503, "unavailable");
+    an_isolated_node_does_not_hold_a_payment(&api);
     the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
     a_503_is_not_stored_and_outcomes_survive_a_crash(&mut cluster, &api, &first);
@@ -73,6 +76,12 @@ fn a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
     wait_until("the check for load balancers fails", || Reply::read(api.send("GET", "/v1/health", "")).status == 503);
 }
 
+fn an_isolated_node_does_not_hold_a_payment(api: &Api) {
+    let sent = Instant::now();
+    api.with("Prefer", "wait=30").pay("held", &one("bank", "bob", "1.00")).assert_problem(503, "unavailable");
+    assert!(sent.elapsed() < Duration::from_secs(20));
+}
+
 fn the_console_needs_no_quorum(api: &Api) {
     api.get("/v1/whoami").assert_status(200).has(json!({"user": "watcher"}));
     api.without("Authorization").get("/").assert_status(200);
@@ -86,7 +95,8 @@ fn the_console_needs_no_quorum(api: &Api) {
 
 fn a_request_is_charged_for_what_it_will_read(api: &Api) {
     // Each waits, and is charged over 8 MiB of an operator's 144 MiB: half of the budget and its reserve.
-    let searches = [(); 18].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
+    let searches =
+        [(); 18].map(|()| api.with("Prefer", "wait=5").send("GET", "/v1/transactions?reference=a&limit=128", ""));
     for stream in &searches {
         stream.set_nonblocking(true).unwrap();
     }

@@ -43,6 +43,7 @@ impl FrameSink for Sink {
             FrameKind::Welcome => decode_as::<Welcome>(frame.body)?,
             FrameKind::Goodbye => decode_as::<Goodbye>(frame.body)?,
             FrameKind::Bootstrap => decode_as::<drachma_actors::bootstrap::InitOrder>(frame.body)?,
+            FrameKind::Probe | FrameKind::Backlog => decode_as::<drachma_protocol::time::Span>(frame.body)?,
             FrameKind::Request => decode_as::<Request>(frame.body)?,
             FrameKind::Response => decode_as::<Response>(frame.body)?,
             FrameKind::Tunnel => decode_as::<drachma_protocol::ids::NodeId>(frame.body)?,

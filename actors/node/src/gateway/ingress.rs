@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::Addr;
-use drachma_actors::role::{Input, Message};
+use drachma_actors::role::{Backlog, Input, Message};
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
@@ -30,6 +30,10 @@ pub(super) struct Ingress {
 impl InboundHandler for Ingress {
     fn on_peer(&self, node: NodeId) {
         self.reconnect.notify(node);
+    }
+
+    fn on_backlog(&self, backlog: Backlog) {
+        self.registry.report_backlog(backlog);
     }
 
     fn on_map(&self, from: Option<NodeId>, message: &MapMessage) {

@@ -47,6 +47,9 @@ use traffic::Traffic;
 pub(crate) const POLL_EVERY: Duration = Duration::from_secs(1);
 /// A poll ends after this time with the responses that it has. A role that hangs is then reported as a problem.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long links must have been down or silent before the node refuses requests. That is long enough to replace the
+/// connections that a firewall has forgotten.
+const ISOLATED_AFTER: Duration = Duration::from_millis(500);
 /// Maximum number of scrapes, and of requests for a load report, that wait for the same poll.
 const MAX_POLL_WAITERS: usize = 16;
 
@@ -222,8 +225,11 @@ impl Monitor {
 
     /// Tells the HTTP API and the waiting probes whether the node can serve clients.
     fn publish_readiness(&mut self, map: &ClusterMap, health: &NodeHealth, views: &BTreeMap<GroupId, GroupView>) {
-        let NodeEnvironment { identity, security, .. } = &self.node;
+        let NodeEnvironment { identity, security, reachability, .. } = &self.node;
         let peers: Vec<_> = health.links.iter().map(|(peer, _is_up)| *peer).collect();
+        let is_isolated =
+            metrics::is_isolated(identity.node, map, &peers, &reachability.lost_for(ISOLATED_AFTER), views);
+        reachability.is_isolated.store(is_isolated, Ordering::Relaxed);
         let is_cut_off = metrics::is_cut_off(identity.node, map, &peers, &self.problems.lasting());
         let refuses_users =
             security.as_ref().is_some_and(|security| !security.admits_users() || self.map_sync.is_access_outdated());

@@ -26,8 +26,17 @@ use crate::transport::{ServerState, admission, listener};
 pub type TokenAuthenticator = Arc<dyn Fn(TokenHash) -> Result<Grant, TokenRefusal> + Send + Sync>;
 
 /// Creates the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
-/// The flag is set while the node reaches no group's majority, and the token is cancelled when the node stops.
-pub type HttpApiFactory = Box<dyn FnOnce(TokenAuthenticator, Arc<AtomicBool>, CancellationToken) -> HttpService + Send>;
+/// The token is cancelled when the node stops.
+pub type HttpApiFactory = Box<dyn FnOnce(TokenAuthenticator, OutageFlags, CancellationToken) -> HttpService + Send>;
+
+/// Tells the HTTP API when its node cannot serve.
+#[derive(Clone, Debug)]
+pub struct OutageFlags {
+    /// Set while the node has been unable to serve any request for a few seconds, for whatever reason.
+    pub is_cut_off: Arc<AtomicBool>,
+    /// Set while it has lost its links to every group's majority.
+    pub is_isolated: Arc<AtomicBool>,
+}
 
 /// The listening sockets of a node, and where their connections go.
 pub(crate) struct Listeners {
@@ -113,7 +122,7 @@ pub(crate) fn open_api(
     api: HttpApiFactory,
     node: &ServerState,
     security: Arc<Security>,
-    is_cut_off: Arc<AtomicBool>,
+    outage: OutageFlags,
 ) -> io::Result<Arbiter> {
     let socket = socket.into_std()?;
     let limit = node.limits.http_connections;
@@ -126,7 +135,7 @@ pub(crate) fn open_api(
     let thread = Arbiter::try_with_tokio_rt(runtime)?;
     let users = security.clone();
     thread.spawn_fn(move || {
-        let service = api(Arc::new(move |hash| users.bearer(hash)), is_cut_off, tasks.stopping.clone());
+        let service = api(Arc::new(move |hash| users.bearer(hash)), outage, tasks.stopping.clone());
         let server = HttpListener {
             kind: ServerKind::Api,
             service,

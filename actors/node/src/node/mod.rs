@@ -19,7 +19,6 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context};
@@ -60,7 +59,7 @@ use crate::transport::{Faults, LocalIdentity, Reachability, ReconnectSignal, Ser
 
 use host::GroupHost;
 use listeners::Listeners;
-pub use listeners::{HttpApiFactory, TokenAuthenticator};
+pub use listeners::{HttpApiFactory, OutageFlags, TokenAuthenticator};
 
 /// Maximum time for handing over this node's leaderships when it stops.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -237,7 +236,7 @@ pub(crate) fn serve(
         {
             let threads = http.threads(cores(), config.memory.bytes());
             arbiters.push(
-                listeners::open_api(listen()?, threads, api, &node.server, security, node.is_cut_off.clone())
+                listeners::open_api(listen()?, threads, api, &node.server, security, node.outage.clone())
                     .map_err(cannot_listen)?,
             );
         }
@@ -287,7 +286,7 @@ struct Node {
     // The number of data groups at the start.
     groups: usize,
     gateway: Addr<GatewayActor>,
-    is_cut_off: Arc<AtomicBool>,
+    outage: OutageFlags,
     host: JoinHandle<Vec<Arbiter>>,
     log: Arc<dyn NodeStorage>,
 }
@@ -345,7 +344,10 @@ async fn assemble(
 
     // The gateway, with the monitor.
     let monitor = Monitor::start(&environment, map_sync.clone(), config.storage.supported_format);
-    let is_cut_off = monitor.is_cut_off.clone();
+    let outage = OutageFlags {
+        is_cut_off: monitor.is_cut_off.clone(),
+        is_isolated: environment.reachability.is_isolated.clone(),
+    };
     let ingress = gateway::start(context, config, &environment, map_sync.clone(), links.clone(), monitor);
 
     // The groups.
@@ -374,7 +376,7 @@ async fn assemble(
     let server = ServerState::new(identity, limits, counters, clock, ingress, tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
     tasks.spawn(admission::disconnect_removed(server.clone()));
-    Node { server, map_sync, groups, gateway, is_cut_off, host: actix_rt::spawn(host.run()), log }
+    Node { server, map_sync, groups, gateway, outage, host: actix_rt::spawn(host.run()), log }
 }
 
 impl Node {

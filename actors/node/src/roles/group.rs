@@ -17,7 +17,7 @@ use drachma_actors::mover::Mover;
 use drachma_actors::participant::Participant;
 use drachma_actors::placer::Placer;
 use drachma_actors::replica::Replica;
-use drachma_actors::role::Input;
+use drachma_actors::role::{Backlog, Input};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
@@ -71,6 +71,7 @@ impl NodeEnvironment {
     /// New links for a thread of a group, or with [`GroupId::NONE`] for the main thread.
     pub(crate) fn links(&self, group: GroupId) -> Rc<Links> {
         let links = Links::new(self.link_bytes, self.reconnect.clone(), self.counters.clone())
+            .with_clock(self.clock)
             .with_reachability(self.reachability.clone())
             .with_faults(self.faults.clone(), self.jitter_seed(group))
             .with_security(self.security.clone());
@@ -113,6 +114,10 @@ struct GroupObserver {
 impl LinkObserver for GroupObserver {
     fn on_link(&self, node: NodeId, up: bool) {
         self.registry.deliver_to_each(self.group, &self.roles, &[Input::Link { node, up }]);
+    }
+
+    fn on_backlog(&self, backlog: Backlog) {
+        self.registry.report_backlog(backlog);
     }
 
     fn persistent_peers(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use drachma_actors::role::Input;
+use drachma_actors::role::{Backlog, Input};
 use drachma_protocol::ids::{GroupId, NodeId, Origin, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
@@ -280,6 +280,18 @@ impl MailboxRegistry {
     /// Begins or ends the quarantine of a group's replica; see [`Input::Quarantine`].
     pub(crate) fn quarantine(&self, group: GroupId, slot: Option<Slot>) {
         self.deliver_to_each(group, &[RoleKind::Replica, RoleKind::Leader], &[Input::Quarantine(slot)]);
+    }
+
+    /// Reports a backlog to all groups, because even those with connections of their own share the network path.
+    pub(crate) fn report_backlog(&self, backlog: Backlog) {
+        for mailboxes in self.read().values() {
+            for role in [RoleKind::Replica, RoleKind::Leader] {
+                // Reports must not pile up for a role that hangs.
+                if let Some(mailbox) = mailboxes[role as usize].as_ref().filter(|mailbox| !mailbox.is_full()) {
+                    mailbox.deliver(vec![Input::Backlog(backlog)], size_of::<Input>());
+                }
+            }
+        }
     }
 
     pub(crate) fn has(&self, group: GroupId) -> bool {

@@ -3,14 +3,14 @@
 //! There is one task per connection. It reads when there is data and capacity for it, decodes all complete frames of
 //! one read, and passes them on together. It writes what the socket did not accept at once. It enforces three
 //! deadlines: for Hello, for the rest of a frame, and for unread responses. Invalid input ends the connection with a
-//! typed error.
+//! typed error. On a peer's connection it also echoes probes, and reports a backlog.
 
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use drachma_actors::role::Input;
+use drachma_actors::role::{Backlog, Direction, Input};
 use drachma_framing::reader::{Assembler, FrameSink, READ_BYTES};
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
@@ -26,6 +26,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::backlog::BacklogWatch;
 use super::client::{ClientResources, ConnectedClient, RequestAdmission, duplicate_correlation};
 use super::hello::{AdmittedCaller, goodbye};
 use super::owner::OwnerUsage;
@@ -73,6 +74,7 @@ struct FrameReceiver {
     messages: Vec<PeerMessages>,
     requests: Vec<(Origin, Request)>,
     frames: u64,
+    backlog: BacklogWatch,
 }
 
 struct PeerMessages {
@@ -139,6 +141,7 @@ impl Connection {
             messages: Vec::new(),
             requests: Vec::new(),
             frames: 0,
+            backlog: BacklogWatch::default(),
         };
         Connection {
             receiver,
@@ -262,8 +265,16 @@ impl Connection {
         let held = self.assembler.buffered_bytes() + sealed;
         if held == 0 {
             self.partial_since = None;
-        } else if self.partial_since.is_none() || has_new_frames {
-            self.partial_since = Some(self.receiver.server.clock.now());
+            self.receiver.backlog.on_drained();
+        } else {
+            let now = self.receiver.server.clock.now();
+            if self.partial_since.is_none() || has_new_frames {
+                self.partial_since = Some(now);
+            }
+            if matches!(self.receiver.remote, Remote::Peer(_)) {
+                self.receiver.backlog.on_partial_read(now);
+                self.receiver.report_backlog(now);
+            }
         }
         result.and_then(|()| self.charge(held))
     }
@@ -303,15 +314,10 @@ impl Connection {
             self.partial_since = self.partial_since.map(|_| now);
         }
         let hello = matches!(self.receiver.remote, Remote::Unknown).then(|| self.since + limits.hello);
-        let frame = self.partial_since.map(|since| since + self.frame_timeout());
+        let frame = self.partial_since.map(|since| since + limits.frame);
         let unread = self.stall.map(|stall| stall.since + limits.unread);
         let expiry = (!should_read).then(|| now + EXPIRY_INTERVAL);
-        [hello, frame, unread, expiry].into_iter().flatten().min()
-    }
-
-    fn frame_timeout(&self) -> Span {
-        let limits = self.receiver.server.limits;
-        if matches!(self.receiver.remote, Remote::Peer(_)) { limits.peer_frame } else { limits.frame }
+        [hello, frame, unread, expiry, self.receiver.backlog.deadline()].into_iter().flatten().min()
     }
 
     // Determines which deadline has passed.
@@ -324,7 +330,7 @@ impl Connection {
             counters.handshakes_timed_out.increment();
             return Some(CloseReason::Goodbye(goodbye(ConnectionRefusal::Malformed, "timed out waiting for Hello")));
         }
-        if passed(self.partial_since, self.frame_timeout()) {
+        if passed(self.partial_since, limits.frame) {
             counters.frames_late.increment();
             return Some(CloseReason::Goodbye(goodbye(
                 ConnectionRefusal::Malformed,
@@ -340,6 +346,7 @@ impl Connection {
         if let Remote::Client(client) = &self.receiver.remote {
             client.expire_requests(now);
         }
+        self.receiver.report_backlog(now);
         None
     }
 
@@ -406,6 +413,7 @@ impl FrameSink for FrameReceiver {
         match (&self.remote, frame.kind) {
             (Remote::Unknown, FrameKind::Hello) => self.on_hello(frame),
             (Remote::Peer(node), FrameKind::Paxos | FrameKind::Txn) => self.on_message(*node, frame),
+            (Remote::Peer(_), FrameKind::Probe) => self.on_probe(frame),
             (Remote::Client(client), FrameKind::Request) => {
                 let client = client.clone();
                 self.on_request(&client, frame)
@@ -491,6 +499,30 @@ impl FrameReceiver {
             None => self.messages.push(PeerMessages { to, inputs: vec![input], bytes: size }),
         }
         Ok(())
+    }
+
+    fn on_probe(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
+        let round_trip = from_slice(frame.body).map_err(FrameError::Body)?;
+        self.backlog.set_round_trip(round_trip);
+        self.send_to_peer(FrameKind::Probe, round_trip);
+        Ok(())
+    }
+
+    // Tells the roles of both nodes about a backlog, if a report is due.
+    fn report_backlog(&mut self, now: Time) {
+        let Remote::Peer(node) = self.remote else { return };
+        let Some(since) = self.backlog.take_report(now) else { return };
+        self.server.handler.on_backlog(Backlog { node, direction: Direction::Inbound, since });
+        self.send_to_peer(FrameKind::Backlog, now.since(since));
+    }
+
+    // A peer that does not read gets nothing more, which bounds the memory.
+    fn send_to_peer(&self, kind: FrameKind, body: Span) {
+        let outbox = &self.slot.outbox;
+        if !outbox.is_stuck() {
+            outbox.append(LIMIT_HELLO, |out| frame::encode(out, outbox.version(), kind, 0, &body));
+            outbox.flush();
+        }
     }
 
     fn on_request(&mut self, client: &ConnectedClient, frame: Frame<'_>) -> Result<(), CloseReason> {

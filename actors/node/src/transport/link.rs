@@ -4,6 +4,10 @@
 //! down or full are dropped and counted. The protocols resend them, and nothing here ever blocks. A link reports when
 //! it goes up and down, because a broken connection is the first sign that the peer's process has died.
 //!
+//! If a [probe](super::probe) finds the connection silent, the link opens a second one beside it, and keeps whichever
+//! responds first. So a connection that a firewall has forgotten is replaced, and a peer that was only slow loses no
+//! frame.
+//!
 //! A thread stays connected to the peers that its [`LinkObserver`] names. It connects to any other node of the cluster
 //! map when it has a frame for it, which waits for the first attempt, and closes that link once it is up and idle.
 //!
@@ -12,32 +16,39 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use drachma_actors::role::Message;
-use drachma_framing::{FrameCodec, ReadError, greet};
+use drachma_actors::role::{Backlog, Direction, Message};
+use drachma_framing::{FrameCodec, ReadError, ReceivedFrame, greet};
+use drachma_protocol::delay::{DelayEstimate, MAX_TIMEOUT};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::{self, FrameKind, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::{Principal, Purpose, RecordLayer, VerifiedIdentity};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::{Notify, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, sleep, sleep_until, timeout};
 use tokio_util::codec::Decoder;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::faults::{FaultInjector, Faults, trigger_failpoint};
 use super::hello::LocalIdentity;
+use super::probe::{PROBE_INTERVAL, Prober};
 use super::resolver::Resolver;
 use super::writer::Outbox;
+use crate::process::clock::{Clock, duration};
 use crate::process::counters::Counters;
 use crate::process::locked;
 use crate::process::tasks::Tasks;
@@ -48,13 +59,16 @@ const IDLE_BUFFER_BYTES: usize = 64 * 1024;
 /// The shortest and the longest pause between attempts.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-/// Timeout for connecting and for the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest timeout for connecting, and again for the handshake.
+const MIN_CONNECT_TIMEOUT: Span = Span::from_millis(2_000);
+/// The number of TCP connections that one attempt begins, spread over its timeout, until one is accepted. The operating
+/// system repeats a lost SYN only after a second, and would so prolong every outage.
+const CONNECTS_PER_ATTEMPT: u32 = 8;
 /// After a connection that lasted this long, the backoff starts over.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// Time in milliseconds after which unacknowledged bytes break the connection. By itself, the operating system would
-/// retry for a quarter of an hour, and after a partition of a minute wait for another minute.
-const TCP_USER_TIMEOUT_MILLIS: u32 = 5_000;
+/// Time in milliseconds after which unacknowledged bytes break the connection. This ends one to a peer that accepts
+/// connections but reads nothing; probes find all other failures sooner.
+const TCP_USER_TIMEOUT_MILLIS: u32 = MAX_TIMEOUT.as_millis() as u32;
 
 /// The links of one thread.
 pub(crate) struct Links {
@@ -67,6 +81,7 @@ pub(crate) struct Links {
     demand: Notify,
     reconnect: ReconnectSignal,
     reachability: Reachability,
+    clock: Clock,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
     is_flush_due: Cell<bool>,
@@ -97,6 +112,8 @@ struct PendingFrames {
 pub(crate) trait LinkObserver {
     /// A link has gone up or down. One that is opened on demand counts as up until it fails.
     fn on_link(&self, node: NodeId, up: bool);
+    /// A peer has reported that this node's bytes are arriving more slowly than they were sent.
+    fn on_backlog(&self, backlog: Backlog);
     /// The peers to which the node `own` stays connected.
     fn persistent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
     /// A peer has said that this node was removed from the cluster.
@@ -124,31 +141,56 @@ impl ReconnectSignal {
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum LinkHealth {
+    Responding,
+    /// Up, but the echo of a probe is overdue.
+    Silent,
+    Down,
+}
+
 /// The state of one link. It counts until it is dropped, so a closed link or a stopped thread leaves nothing behind.
+#[derive(PartialEq)]
 struct LinkState {
     peer: NodeId,
     is_up: bool,
     // Why it is down, if one side refuses the other's certificate.
     refusal: Option<String>,
+    // Since when it has been down or silent.
+    lost_since: Option<Instant>,
 }
 
 /// The states of the links of all threads, for the node's problems and metrics.
 #[derive(Clone, Default)]
-pub(crate) struct Reachability(Arc<Mutex<Vec<Weak<LinkState>>>>);
+pub(crate) struct Reachability {
+    states: Arc<Mutex<Vec<Weak<LinkState>>>>,
+    /// Set while the node has lost its links to every group's majority. The monitor sets it, and the first link that
+    /// responds again clears it, so that no request is refused after the outage.
+    pub(crate) is_isolated: Arc<AtomicBool>,
+}
 
 impl Reachability {
-    fn publish(&self, peer: NodeId, is_up: bool, refusal: Option<String>) -> Arc<LinkState> {
-        let state = Arc::new(LinkState { peer, is_up, refusal });
-        let mut states = locked(&self.0);
+    fn publish(&self, state: LinkState) -> Arc<LinkState> {
+        let state = Arc::new(state);
+        let mut states = locked(&self.states);
         states.retain(|other| other.strong_count() > 0);
         states.push(Arc::downgrade(&state));
+        if state.lost_since.is_none() {
+            self.is_isolated.store(false, Ordering::Relaxed);
+        }
         state
+    }
+
+    /// The peers to which a link has been down or silent for at least this long.
+    pub(crate) fn lost_for(&self, time: Duration) -> BTreeSet<NodeId> {
+        let is_lost = |state: &Arc<LinkState>| state.lost_since.is_some_and(|since| since.elapsed() >= time);
+        locked(&self.states).iter().filter_map(Weak::upgrade).filter(is_lost).map(|state| state.peer).collect()
     }
 
     /// For each peer with a link, whether all links to it are up. A link counts once its first attempt has ended.
     pub(crate) fn peers(&self) -> Vec<(NodeId, bool)> {
         let mut peers: BTreeMap<NodeId, bool> = BTreeMap::new();
-        for state in locked(&self.0).iter().filter_map(Weak::upgrade) {
+        for state in locked(&self.states).iter().filter_map(Weak::upgrade) {
             *peers.entry(state.peer).or_insert(true) &= state.is_up;
         }
         peers.into_iter().collect()
@@ -156,7 +198,7 @@ impl Reachability {
 
     /// The peers that run, but to which a link is down because of a certificate, each with the reason.
     pub(crate) fn refusals(&self) -> BTreeMap<NodeId, String> {
-        let states = locked(&self.0);
+        let states = locked(&self.states);
         states.iter().filter_map(Weak::upgrade).filter_map(|state| Some((state.peer, state.refusal.clone()?))).collect()
     }
 
@@ -178,6 +220,7 @@ impl Links {
             demand: Notify::new(),
             reconnect,
             reachability: Reachability::default(),
+            clock: Clock::start(),
             dirty: RefCell::default(),
             is_flush_due: Cell::new(false),
             counters,
@@ -194,6 +237,11 @@ impl Links {
     /// The same links, which publish their states in `reachability`.
     pub(crate) fn with_reachability(self, reachability: Reachability) -> Links {
         Links { reachability, ..self }
+    }
+
+    /// The same links, which report times of the roles' `clock`.
+    pub(crate) fn with_clock(self, clock: Clock) -> Links {
+        Links { clock, ..self }
     }
 
     pub(crate) fn with_security(self, security: Option<Arc<Security>>) -> Links {
@@ -459,7 +507,10 @@ impl Links {
             refusal: None,
             rng,
             up: up.clone(),
-            published: None,
+            published: RefCell::default(),
+            hello_time: RefCell::default(),
+            prober: RefCell::default(),
+            responded: Notify::new(),
         };
         let peer = Peer { address, outbox, up, is_used: Cell::new(true), _task: end.clone().drop_guard() };
         self.peers.borrow_mut().insert(node, peer);
@@ -499,11 +550,22 @@ struct Link {
     rng: Rng,
     // The last reported state.
     up: Rc<Cell<Option<bool>>>,
-    published: Option<Arc<LinkState>>,
+    published: RefCell<Option<Arc<LinkState>>>,
+    // The round trip of Hello. Its backoff applies to attempts to connect.
+    hello_time: RefCell<DelayEstimate>,
+    prober: RefCell<Prober>,
+    // Signals that the peer has sent something on the connection.
+    responded: Notify,
 }
 
-/// The receiving side of a link, and the peer's certificate if it uses TLS.
-type LinkReader = (OwnedReadHalf, Option<VerifiedIdentity>);
+/// A connection after its handshake, which carries no frames yet.
+struct OpenedConnection {
+    stream: TcpStream,
+    version: u8,
+    // Both `None` without TLS.
+    records: Option<Box<RecordLayer>>,
+    certificate: Option<VerifiedIdentity>,
+}
 
 /// The reason why a link is down.
 #[derive(Debug, thiserror::Error)]
@@ -511,7 +573,11 @@ enum LinkError {
     #[error("{0}")]
     Io(#[from] std::io::Error),
     #[error("no response")]
-    Timeout(#[from] tokio::time::error::Elapsed),
+    ConnectTimeout,
+    #[error("no response to Hello")]
+    HandshakeTimeout,
+    #[error("the connection went silent, and was replaced")]
+    Replaced,
     #[error("{0}")]
     Read(#[from] ReadError),
     #[error("wrong node: {0}")]
@@ -555,12 +621,8 @@ impl Link {
         let mut pause = SHORTEST_PAUSE;
         loop {
             let begun = Instant::now();
-            let error = self.connect_and_run().await;
-            self.outbox.detach();
-            if self.up.get() == Some(true) {
-                self.counters.links_lost.increment();
-            }
-            self.report(Some(&error));
+            let Err(error) = self.connect_and_run().await;
+            self.close(&error);
             self.on_goodbye(&error).await;
             if begun.elapsed() >= STABLE_AFTER {
                 pause = SHORTEST_PAUSE;
@@ -570,13 +632,21 @@ impl Link {
             // together.
             let half = u64::try_from(pause.as_micros() / 2).unwrap_or(u64::MAX);
             let wait = Duration::from_micros(half + self.rng.below(half + 1));
-            let peer_has_called = tokio::time::timeout(wait, self.reconnect.changed()).await.is_ok();
+            let peer_has_called = timeout(wait, self.reconnect.changed()).await.is_ok();
             pause = if peer_has_called { SHORTEST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
             if peer_has_called {
                 // The peer may disconnect again at once, so always pause at least this long.
-                tokio::time::sleep(SHORTEST_PAUSE / 4).await;
+                sleep(SHORTEST_PAUSE / 4).await;
             }
         }
+    }
+
+    fn close(&mut self, error: &LinkError) {
+        self.outbox.detach();
+        if self.up.get() == Some(true) {
+            self.counters.links_lost.increment();
+        }
+        self.report(Some(error));
     }
 
     async fn on_goodbye(&self, error: &LinkError) {
@@ -586,7 +656,7 @@ impl Link {
         match reason.refusal {
             ConnectionRefusal::Removed => self.observer.on_removed(self.node),
             ConnectionRefusal::Stranger if has_joined && self.observer.introduces_node() => {
-                let result = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.introduce(&map))).await;
+                let result = timeout(duration(MAX_TIMEOUT), Box::pin(self.introduce(&map))).await;
                 tracing::debug!(node = %self.identity.node, peer = %self.node, ?result, "introduction");
             }
             _ => {}
@@ -619,69 +689,161 @@ impl Link {
         Ok(greeted.writer.shutdown().await?)
     }
 
-    // Connects, and returns when the connection has ended.
-    async fn connect_and_run(&mut self) -> LinkError {
+    // Connects, and returns when the connection, or its last replacement, has ended.
+    async fn connect_and_run(&mut self) -> Result<Infallible, LinkError> {
         // Boxed, because a handshake is large and rare.
-        let (mut socket, certificate) = match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect())).await {
-            Ok(Ok(connected)) => connected,
-            Ok(Err(error)) => return error,
-            Err(late) => return late.into(),
-        };
-        self.counters.links_made.increment();
-        self.report(None);
-        tokio::select! {
-            biased;
-            Err(error) = self.wait_for_goodbye(&mut socket) => error.into(),
-            () = self.write() => ReadError::Closed.into(),
-            Err(error) = self.watch_certificate(certificate) => error,
+        let mut opened = Box::pin(self.connect()).await?;
+        loop {
+            let (mut socket, writer) = opened.stream.into_split();
+            self.outbox.attach(writer, opened.records);
+            self.outbox.set_version(opened.version);
+            self.prober.get_mut().on_connected(self.hello_time.get_mut().upper_bound());
+            // Before any other frame, because it tells the peer which pauses are normal.
+            self.send_probe();
+            self.counters.links_made.increment();
+            self.report(None);
+            opened = tokio::select! {
+                biased;
+                Err(error) = self.read(&mut socket) => return Err(error.into()),
+                () = self.write() => return Err(ReadError::Closed.into()),
+                Err(error) = self.watch_certificate(opened.certificate) => return Err(error),
+                replacement = self.replace_if_silent() => replacement?,
+            };
+            self.prober.get_mut().on_replaced();
+            // Frames were lost, and another process may run there now.
+            self.close(&LinkError::Replaced);
         }
     }
 
-    async fn connect(&self) -> Result<LinkReader, LinkError> {
+    // Returns another connection if this one goes silent, or fails if the peer then proves unreachable.
+    async fn replace_if_silent(&self) -> Result<OpenedConnection, LinkError> {
+        loop {
+            self.probe_until_silent().await;
+            self.publish(LinkHealth::Silent, None);
+            let replacement = async {
+                loop {
+                    match Box::pin(self.connect()).await {
+                        // The peer's process hangs, and will read the old connection when it continues.
+                        Err(LinkError::HandshakeTimeout) => {}
+                        result => return result,
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.responded.notified() => self.publish(LinkHealth::Responding, None),
+                result = replacement => return result,
+            }
+        }
+    }
+
+    async fn probe_until_silent(&self) {
+        let clock = self.links.clock;
+        let mut probed = self.outbox.progress();
+        loop {
+            let now = clock.now();
+            let next_check = now + PROBE_INTERVAL;
+            let silent_at = self.prober.borrow().silent_at();
+            match silent_at {
+                Some(at) if at <= now => return,
+                None if self.outbox.progress() != probed => {
+                    self.send_probe();
+                    probed = self.outbox.progress();
+                }
+                _ => {}
+            }
+            sleep_until(clock.instant(silent_at.map_or(next_check, |at| at.min(next_check))).into()).await;
+        }
+    }
+
+    fn send_probe(&self) {
+        let round_trip = self.prober.borrow_mut().on_sent(self.links.clock.now());
+        let version = self.outbox.version();
+        self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, version, FrameKind::Probe, 0, &round_trip));
+        self.outbox.flush();
+    }
+
+    async fn connect(&self) -> Result<OpenedConnection, LinkError> {
         if self.faults.as_ref().is_some_and(|faults| faults.is_cut(self.node)) {
             return Err(LinkError::Cut);
         }
-        if let Some(security) = &self.security {
-            match self.connect_tls(security).await {
-                // The peer has not switched to TLS yet.
-                Err(LinkError::Io(error)) if security.allows_plain && drachma_tls::is_plain(&error) => {}
-                connected => return connected,
+        let result = match self.connect_with(self.security.as_deref()).await {
+            // The peer has not switched to TLS yet.
+            Err(LinkError::Io(error))
+                if self.security.as_ref().is_some_and(|security| security.allows_plain)
+                    && drachma_tls::is_plain(&error) =>
+            {
+                self.connect_with(None).await
             }
+            result => result,
+        };
+        match result {
+            Err(LinkError::ConnectTimeout | LinkError::HandshakeTimeout) => self.hello_time.borrow_mut().back_off(),
+            _ => self.hello_time.borrow_mut().end_backoff(),
         }
-        let mut stream = self.dial().await?;
-        self.greet(&mut stream).await?;
-        Ok((self.attach(stream, None), None))
+        result
     }
 
-    async fn connect_tls(&self, security: &Security) -> Result<LinkReader, LinkError> {
+    async fn connect_with(&self, security: Option<&Security>) -> Result<OpenedConnection, LinkError> {
+        let begun = Instant::now();
         let stream = self.dial().await?;
+        // TLS and Hello each take a round trip, as connecting did.
+        let limit = self.connect_timeout().max(4 * begun.elapsed());
+        timeout(limit, self.handshake(stream, security)).await.map_err(|_| LinkError::HandshakeTimeout)?
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        duration(self.hello_time.borrow().timeout(MIN_CONNECT_TIMEOUT))
+    }
+
+    async fn dial(&self) -> Result<TcpStream, LinkError> {
+        let limit = self.connect_timeout();
+        let first_result = async {
+            let addresses = self.resolver.resolve(&self.address).await?;
+            let mut connects = JoinSet::new();
+            for index in 0..CONNECTS_PER_ATTEMPT {
+                let addresses = addresses.clone();
+                connects.spawn(async move {
+                    if index > 0 {
+                        sleep(limit / CONNECTS_PER_ATTEMPT * index).await;
+                    }
+                    TcpStream::connect(&addresses[..]).await
+                });
+            }
+            connects.join_next().await.expect("there is at least one")?
+        };
+        let stream = timeout(limit, first_result).await.map_err(|_| LinkError::ConnectTimeout)??;
+        super::configure_socket(&stream)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT_MILLIS).map_err(std::io::Error::from)?;
+        Ok(stream)
+    }
+
+    async fn handshake(
+        &self,
+        mut stream: TcpStream,
+        security: Option<&Security>,
+    ) -> Result<OpenedConnection, LinkError> {
+        let Some(security) = security else {
+            let version = self.greet(&mut stream).await?;
+            return Ok(OpenedConnection { stream, version, records: None, certificate: None });
+        };
         let credentials = security.credentials();
         let (mut stream, certificate) =
             drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
         self.check_certificate(security, &certificate)?;
-        self.greet(&mut stream).await?;
+        let version = self.greet(&mut stream).await?;
         let (stream, connection) = stream.into_inner();
-        Ok((self.attach(stream, Some(Box::new(RecordLayer::new(connection)))), Some(certificate)))
+        let records = Some(Box::new(RecordLayer::new(connection)));
+        Ok(OpenedConnection { stream, version, records, certificate: Some(certificate) })
     }
 
-    async fn dial(&self) -> std::io::Result<TcpStream> {
-        let stream = TcpStream::connect(&self.resolver.resolve(&self.address).await?[..]).await?;
-        super::configure_socket(&stream)?;
-        rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT_MILLIS)?;
-        Ok(stream)
-    }
-
-    async fn greet(&self, stream: impl AsyncRead + AsyncWrite) -> Result<(), LinkError> {
+    // Returns the version of the protocol that was agreed on.
+    async fn greet(&self, stream: impl AsyncRead + AsyncWrite) -> Result<u8, LinkError> {
+        let sent = self.links.clock.now();
         let welcome = greet(tokio::io::split(stream), &self.identity.hello(), LIMIT_HELLO).await?.welcome;
         self.identity.check_welcome(self.node, &welcome).map_err(LinkError::WrongPeer)?;
-        self.outbox.set_version(welcome.version);
-        Ok(())
-    }
-
-    fn attach(&self, stream: TcpStream, records: Option<Box<RecordLayer>>) -> OwnedReadHalf {
-        let (reader, writer) = stream.into_split();
-        self.outbox.attach(writer, records);
-        reader
+        self.hello_time.borrow_mut().record(self.links.clock.now().since(sent));
+        Ok(welcome.version)
     }
 
     fn check_certificate(&self, security: &Security, certificate: &VerifiedIdentity) -> Result<(), LinkError> {
@@ -715,8 +877,8 @@ impl Link {
         }
     }
 
-    // The peer only ever sends a Goodbye on this connection, so this waits for its end.
-    async fn wait_for_goodbye(&self, socket: &mut OwnedReadHalf) -> Result<std::convert::Infallible, ReadError> {
+    // Handles the peer's echoes and reports, until it sends a Goodbye or the connection ends.
+    async fn read(&self, socket: &mut OwnedReadHalf) -> Result<Infallible, ReadError> {
         let mut codec = FrameCodec::new(LIMIT_HELLO);
         let mut received = BytesMut::new();
         let mut buffer = [0; 512];
@@ -727,11 +889,36 @@ impl Link {
                 None => plain.extend_from_slice(&buffer[..count]),
             }
             received.extend_from_slice(&plain);
-            if let Some(frame) = codec.decode(&mut received)? {
-                return Err(frame.unexpected());
+            while let Some(frame) = codec.decode(&mut received)? {
+                self.on_frame(&frame)?;
             }
         }
         Err(ReadError::Closed)
+    }
+
+    fn on_frame(&self, frame: &ReceivedFrame) -> Result<(), ReadError> {
+        let now = self.links.clock.now();
+        match frame.kind {
+            FrameKind::Probe => self.prober.borrow_mut().on_echo(now),
+            FrameKind::Backlog => {
+                let since = now - frame.value::<Span>()?;
+                self.prober.borrow_mut().on_backlog(now);
+                self.observer.on_backlog(Backlog { node: self.node, direction: Direction::Outbound, since });
+            }
+            _ => return Err(frame.unexpected()),
+        }
+        self.responded.notify_waiters();
+        Ok(())
+    }
+
+    fn publish(&self, health: LinkHealth, refusal: Option<String>) {
+        let mut published = self.published.borrow_mut();
+        let lost_before = published.as_ref().and_then(|state| state.lost_since);
+        let lost_since = (health != LinkHealth::Responding).then(|| lost_before.unwrap_or_else(Instant::now));
+        let state = LinkState { peer: self.node, is_up: health != LinkHealth::Down, refusal, lost_since };
+        if published.as_deref() != Some(&state) {
+            *published = Some(self.links.reachability.publish(state));
+        }
     }
 
     // Reports the link as down because of `error`, or else as up.
@@ -745,9 +932,7 @@ impl Link {
         self.refusal = refusal;
         self.links.flush_pending(self.node);
         let refusal = self.refusal.clone().filter(|_| error.is_some_and(LinkError::is_about_certificate));
-        if self.published.as_ref().is_none_or(|state| state.is_up != up || state.refusal != refusal) {
-            self.published = Some(self.links.reachability.publish(self.node, up, refusal));
-        }
+        self.publish(error.map_or(LinkHealth::Responding, |_| LinkHealth::Down), refusal);
         let before = self.up.replace(Some(up));
         // An on-demand link counts as up from the start, so its first connection is not reported.
         if before == Some(up) || (up && before.is_none() && !self.is_watched) {
@@ -800,27 +985,43 @@ mod tests {
         (at_once, outbox.progress())
     }
 
+    fn state(peer: u16, is_up: bool, refusal: Option<String>) -> LinkState {
+        LinkState { peer: NodeId(peer), is_up, refusal, lost_since: (!is_up).then(Instant::now) }
+    }
+
+    #[test]
+    fn the_first_link_that_responds_ends_an_isolation() {
+        let reachability = Reachability::default();
+        reachability.is_isolated.store(true, Ordering::Relaxed);
+        let _down = reachability.publish(state(2, false, None));
+        assert!(reachability.is_isolated.load(Ordering::Relaxed));
+        let _up = reachability.publish(state(3, true, None));
+        assert!(!reachability.is_isolated.load(Ordering::Relaxed));
+        assert_eq!(reachability.lost_for(Duration::ZERO), BTreeSet::from([NodeId(2)]));
+        assert_eq!(reachability.lost_for(Duration::MAX), BTreeSet::new());
+    }
+
     #[test]
     fn a_peer_is_reachable_while_all_open_links_to_it_are_up() {
         let reachability = Reachability::default();
-        let broken = [2, 3].map(|peer| reachability.publish(NodeId(peer), false, None));
-        let _intact = reachability.publish(NodeId(2), true, None);
+        let broken = [2, 3].map(|peer| reachability.publish(state(peer, false, None)));
+        let _intact = reachability.publish(state(2, true, None));
         assert_eq!(reachability.peers(), [(NodeId(2), false), (NodeId(3), false)]);
         drop(broken);
         assert_eq!(reachability.peers(), [(NodeId(2), true)]);
 
-        let _opened = reachability.publish(NodeId(4), true, None);
-        assert_eq!(reachability.0.lock().unwrap().len(), 2, "closed links take no memory");
+        let _opened = reachability.publish(state(4, true, None));
+        assert_eq!(reachability.states.lock().unwrap().len(), 2, "closed links take no memory");
     }
 
     #[test]
     fn a_node_is_only_shut_out_if_a_certificate_is_refused_and_no_peer_is_left() {
         let reachability = Reachability::default();
-        let _dead = reachability.publish(NodeId(2), false, None);
+        let _dead = reachability.publish(state(2, false, None));
         assert!(!reachability.is_shut_out());
-        let _refused = reachability.publish(NodeId(3), false, Some("another CA".to_owned()));
+        let _refused = reachability.publish(state(3, false, Some("another CA".to_owned())));
         assert!(reachability.is_shut_out());
-        let _intact = reachability.publish(NodeId(4), true, None);
+        let _intact = reachability.publish(state(4, true, None));
         assert!(!reachability.is_shut_out());
     }
 

@@ -206,6 +206,20 @@ fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
+fn a_silent_connection_is_replaced() {
+    let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
+    let (sender, seen) = mpsc::channel();
+    let _node = TestNode::start(config(1, &nodes), NodeLimits::default(), greeter(sender));
+    let mut forgotten = accept_link(&peer);
+    assert_eq!(next(&seen), LinkEvent::Link(2, true));
+    let _replacement = accept_link(&peer);
+    assert_eq!([next(&seen), next(&seen)], [LinkEvent::Link(2, false), LinkEvent::Link(2, true)]);
+    forgotten.read_to_end(&mut Vec::new()).unwrap();
+}
+
+#[test]
+#[ignore = "gate: starts whole nodes"]
 fn a_link_to_the_wrong_node_stays_down() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];

@@ -11,11 +11,15 @@
 //! certificate. Connection slots and budgets are divided by [`owner`]. [`duplicate_node`] keeps out two processes that
 //! run as one node.
 //!
+//! A slow connection is not a dead one. The receiver reports a [`backlog`] that makes progress to the roles of both
+//! nodes, and the sender replaces a connection only if a [`probe`] finds it silent.
+//!
 //! A client's connection may become a [`tunnel`] to another node. HTTP has a server of its own, [`web`].
 //!
 //! For tests of whole clusters, [`faults`] can be injected if the configuration allows it.
 
 pub(crate) mod admission;
+mod backlog;
 pub(crate) mod client;
 pub(crate) mod connection;
 mod delay_line;
@@ -27,6 +31,7 @@ pub(crate) mod hello;
 pub(crate) mod link;
 pub(crate) mod listener;
 pub(crate) mod owner;
+mod probe;
 mod request_kind;
 mod resolver;
 pub(crate) mod seeds;
@@ -47,7 +52,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use drachma_actors::role::Input;
+use drachma_actors::role::{Backlog, Input};
 use drachma_config::NodeLimits;
 use drachma_framing::reader::ReadBuffer;
 use drachma_protocol::ids::{NodeId, Origin};
@@ -90,6 +95,8 @@ pub(crate) trait InboundHandler {
     fn on_peer(&self, node: NodeId);
     /// Messages from one read, from a peer to one role, with a total size of `bytes`.
     fn on_messages(&self, to: Address, inputs: Vec<Input>, bytes: usize);
+    /// A peer's bytes are arriving more slowly than they were sent.
+    fn on_backlog(&self, backlog: Backlog);
     /// A node has sent a valid message about the cluster map. `from` is `None` for an introduction without TLS.
     fn on_map(&self, from: Option<NodeId>, message: &MapMessage);
     /// A client has sent a valid Hello.

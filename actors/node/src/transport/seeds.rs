@@ -13,10 +13,12 @@ use std::time::Duration;
 use drachma_actors::gossip::persistent_peers;
 use drachma_config::NodeConfig;
 use drachma_framing::{ReadError, greet};
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::gossip::MapMessage;
 use drachma_protocol::message::hello::{Caller, ConnectionRefusal, Hello};
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::LIMIT_HELLO;
 use drachma_tls::Purpose;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -25,13 +27,14 @@ use tokio::time::{sleep, timeout};
 
 use super::hello::LocalIdentity;
 use super::link::Links;
+use crate::process::clock::duration;
 use crate::security::Security;
 
 /// The shortest and the longest pause between two calls of a seed.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// Timeout for one call.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest timeout for one call, which takes three round trips with TLS.
+const MIN_TIMEOUT: Span = Span::from_millis(2_000);
 /// Maximum number of addresses of one name that are called.
 const MAX_ADDRESSES: usize = 16;
 
@@ -61,17 +64,22 @@ impl PeerDiscovery {
     /// Calls `seed` whenever that may help, until it is dropped.
     pub(crate) async fn run(self, seed: String) {
         let mut pause = SHORTEST_PAUSE;
+        let mut call_time = DelayEstimate::default();
         loop {
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
             if !self.may_help(&seed) {
                 continue;
             }
+            let limit = duration(call_time.timeout(MIN_TIMEOUT));
+            let mut has_timed_out = false;
             // The name may not exist yet, or stand for several nodes.
             for address in lookup_host(&seed).await.into_iter().flatten().take(MAX_ADDRESSES) {
-                let result = timeout(TIMEOUT, Box::pin(self.introduce(address))).await;
+                let result = timeout(limit, Box::pin(self.introduce(address))).await;
+                has_timed_out |= result.is_err();
                 tracing::debug!(node = %self.identity.node, seed, %address, ?result, "called a seed");
             }
+            if has_timed_out { call_time.back_off() } else { call_time.end_backoff() }
         }
     }
 

@@ -99,7 +99,7 @@ pub(crate) async fn create_session(
     ),
 ))]
 pub(crate) async fn health(State(shared): State<Arc<ServiceState>>) -> HandlerResult {
-    if shared.is_cut_off.load(Ordering::Relaxed) {
+    if shared.is_cut_off.load(Ordering::Relaxed) || shared.is_isolated.load(Ordering::Relaxed) {
         return Err(kinds::UNAVAILABLE.because("this node reaches no group's majority; use another node"));
     }
     Ok(response(StatusCode::OK, JSON, to_json(&Health { status: "ok" })))

@@ -35,7 +35,7 @@ use crate::process::counters::CounterReading;
 use crate::process::memory;
 use crate::storage::SnapshotState;
 
-pub(crate) use ready::{check as readiness, is_cut_off};
+pub(crate) use ready::{check as readiness, is_cut_off, is_isolated};
 
 /// The bounds of the histogram of request latencies.
 pub(crate) const LATENCY_BOUNDS: [Span; 15] = [

@@ -3,7 +3,7 @@
 //! Tools take the next machine away as soon as this one is ready. So a ready node not only serves clients, but also
 //! votes wherever it should.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_actors::gossip::neighbours;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
@@ -12,7 +12,7 @@ use drachma_protocol::message::operator::{LeaderPhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
 
-use crate::monitor::group_view::{GroupView, MAX_READY_LAG};
+use crate::monitor::group_view::{GroupView, MAX_READY_LAG, has_leader};
 
 const SILENT: &str = "does not respond";
 const NOT_COUNTED: &str =
@@ -70,14 +70,42 @@ pub(crate) fn check(
 pub(crate) fn is_cut_off(node: NodeId, map: &ClusterMap, peers: &[NodeId], problems: &[Problem]) -> bool {
     let is_lost =
         |peer: NodeId| problems.iter().any(|problem| problem.kind == "link_down" && problem.peer == Some(peer));
+    let lacks_leader =
+        |group: GroupId| problems.iter().any(|problem| problem.group == Some(group) && problem.kind == "no_leader");
+    reaches_no_group(node, map, peers, is_lost, lacks_leader)
+}
+
+/// Whether requests to the node would wait in vain: it has `lost` its links to every group's majority, and none of its
+/// replicas has a leader. Unlike a long election, which also [cuts it off](is_cut_off), that is no part of a failover.
+pub(crate) fn is_isolated(
+    node: NodeId,
+    map: &ClusterMap,
+    peers: &[NodeId],
+    lost: &BTreeSet<NodeId>,
+    views: &BTreeMap<GroupId, GroupView>,
+) -> bool {
+    let own_views: Vec<&GroupView> = map.data_groups().filter_map(|fact| views.get(&fact.group)).collect();
+    // One link is enough to reach a leader.
+    let may_reach_leader = if own_views.is_empty() {
+        peers.iter().any(|peer| !lost.contains(peer))
+    } else {
+        own_views.iter().any(|view| view.leader.as_ref().is_none_or(has_leader))
+    };
+    !may_reach_leader && reaches_no_group(node, map, peers, |peer| lost.contains(&peer), |_| false)
+}
+
+fn reaches_no_group(
+    node: NodeId,
+    map: &ClusterMap,
+    peers: &[NodeId],
+    is_lost: impl Fn(NodeId) -> bool,
+    lacks_leader: impl Fn(GroupId) -> bool,
+) -> bool {
     let is_reached = |peer: NodeId| peer == node || (!is_lost(peer) && peers.contains(&peer));
     let has_majority = |fact: &GroupFact, counts: &dyn Fn(NodeId) -> bool| {
         Quorum::new(fact.voters.len()).is_quorum(fact.voters.iter().filter(|voter| counts(**voter)).count())
     };
-    let is_unavailable = |fact: &GroupFact| {
-        let lacks_leader = |problem: &Problem| problem.group == Some(fact.group) && problem.kind == "no_leader";
-        problems.iter().any(lacks_leader) || !has_majority(fact, &|voter| !is_lost(voter))
-    };
+    let is_unavailable = |fact: &GroupFact| lacks_leader(fact.group) || !has_majority(fact, &|voter| !is_lost(voter));
     let is_alone = !peers.is_empty() && peers.iter().all(|peer| is_lost(*peer));
     (is_alone || map.data_groups().any(is_unavailable))
         && !map.data_groups().any(|fact| !is_unavailable(fact) && has_majority(fact, &is_reached))
@@ -253,6 +281,22 @@ mod tests {
         assert!(is_cut_off(NodeId(5), &map, &peers[3..4], &[lost(4)]) && !is_cut_off(NodeId(5), &map, &[], &[]));
         map.groups.push(GroupFact { group: GroupId(2), voters: vec![NodeId(4)], ..map.groups[0].clone() });
         assert!(!cut_off(&map, 1, &[lost(2), lost(3)]), "it can still serve g2");
+    }
+
+    #[test]
+    fn a_node_is_isolated_only_without_a_majority_and_without_a_leader() {
+        let mut map = map();
+        map.groups[0].voters = [1, 2, 3].map(NodeId).to_vec();
+        let peers = [2, 3].map(NodeId);
+        let isolated = |node, lost: &[u16], view: Option<GroupView>| {
+            let lost = lost.iter().copied().map(NodeId).collect();
+            is_isolated(NodeId(node), &map, &peers, &lost, &view.map(|view| (GroupId(1), view)).into_iter().collect())
+        };
+        let leaderless = || Some(view(|leader, _| leader.leader = None));
+        assert!(isolated(1, &[2, 3], leaderless()));
+        assert!(!isolated(1, &[2], leaderless()), "a failover");
+        assert!(!isolated(1, &[2, 3], Some(view(|_, _| {}))), "it hears a leader");
+        assert!(isolated(4, &[2, 3], None) && !isolated(4, &[2], None), "a node without groups");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use actix::{Addr, Recipient};
 use actix_rt::Arbiter;
 use drachma_actors::gossip::persistent_peers;
-use drachma_actors::role::{Input, LastState};
+use drachma_actors::role::{Backlog, Input, LastState};
 use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::log::record::RecoveredLog;
@@ -66,6 +66,10 @@ impl LinkObserver for MainObserver {
         for (group, roles) in self.groups.borrow().iter() {
             self.registry.deliver_to_each(*group, roles, &[Input::Link { node, up }]);
         }
+    }
+
+    fn on_backlog(&self, backlog: Backlog) {
+        self.registry.report_backlog(backlog);
     }
 
     fn persistent_peers(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
