@@ -20,8 +20,8 @@ pub struct RateLimitArgs {
     /// Maximum copy rate of each source group per second, such as `500KiB` or `64MiB` [default: 4MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub rate: Option<u64>,
-    /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms
-    /// [default: 2s]
+    /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms,
+    /// and distant groups get the round trips that they need [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = parse_pause)]
     pub longest_pause: Option<Duration>,
 }

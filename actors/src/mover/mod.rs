@@ -68,6 +68,7 @@
 //! the target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
 
 mod imports;
+mod path;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -100,7 +101,7 @@ use crate::two_phase_commit::role::{Context, GroupRole, RolePhase, ServingRole, 
 use crate::two_phase_commit::summarise;
 use imports::Imports;
 use source::OutgoingMove;
-use stream::{GroupPace, gentle_window};
+use stream::GroupPace;
 
 /// Maximum number of orders that wait for the log.
 const ORDERS_LIMIT: usize = 1024;
@@ -256,9 +257,9 @@ impl ServingMover {
             };
             // A copy is *gentle* while it keeps up with the writes. Gentle copies to one target share a small window.
             let held = self.sources.iter().filter_map(|(id, source)| {
-                let held = source
-                    .held()
-                    .filter(|piece| !piece.is_gentle || in_flight(source.target()) < gentle_window(rate))?;
+                let held = source.held().filter(|piece| {
+                    !piece.is_gentle || in_flight(source.target()) < source.path().gentle_window(rate)
+                })?;
                 Some((held.since, *id, held.bytes))
             });
             let Some((_, id, bytes)) = held.min() else { return };

@@ -18,12 +18,15 @@ use drachma_protocol::message::operator::{AccountMoveStatus, MovePhase, MoveStat
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
+use super::path::Path;
 use super::stream::{CopyStream, HeldPiece, RetryTimer, URGENT_RETRY, Urgency};
 use crate::role::{Event, LocalMessage, Timer};
 use crate::two_phase_commit::role::Context;
 
 /// The time for draining in the first attempt, and again for its last round.
 const FIRST_LIMIT: Span = Span::from_millis(45);
+/// On a long path, each of these steps gets at least this many [trips](super::path), or no attempt could succeed.
+const LEAST_TRIPS: u64 = 3;
 
 /// The pause after an attempt that has failed because the dates of the two groups were too far apart.
 const DATE_MISMATCH_PAUSE: Span = Span::from_millis(1_000);
@@ -101,7 +104,13 @@ impl OutgoingMove {
 
     /// The time for each step of the current attempt.
     fn limit(&self) -> Span {
-        Span(FIRST_LIMIT.0 << self.attempts.saturating_sub(1).min(20)).min(self.record.to.longest_pause)
+        let least = self.path().trips(LEAST_TRIPS);
+        let doubled = Span(FIRST_LIMIT.max(least).0 << self.attempts.saturating_sub(1).min(20));
+        doubled.min(self.record.to.longest_pause).max(least)
+    }
+
+    pub(super) fn path(&self) -> Path {
+        self.stream.as_ref().map(|stream| stream.path).unwrap_or_default()
     }
 
     fn urgency(&self) -> Urgency {
@@ -236,10 +245,10 @@ impl OutgoingMove {
             CopyState::NoRoom => CancelReason::TargetFull,
             CopyState::DiskFull => CancelReason::TargetDiskFull,
             CopyState::Differs => CancelReason::CopyDiffers,
-            CopyState::Partial => return stream.on_progress(progress, urgency, cx),
+            CopyState::Partial => return stream.on_progress(progress, &self.record, urgency, cx),
             CopyState::Complete | CopyState::DatesDiffer => {
                 self.dates_differ = progress.state == CopyState::DatesDiffer;
-                stream.on_progress(progress, urgency, cx);
+                stream.on_progress(progress, &self.record, urgency, cx);
                 if self.dates_differ && self.attempt.is_some_and(|attempt| !attempt.is_committing) {
                     self.fail_attempt(DATE_MISMATCH_PAUSE, cx.now);
                 }
@@ -339,8 +348,9 @@ impl OutgoingMove {
     }
 
     fn announce_decision(&mut self, cx: &mut Context<'_>) {
+        let timeout = self.path().timeout(URGENT_RETRY);
         let Some(timer) = &mut self.announce else { return };
-        if timer.is_due(URGENT_RETRY, cx.now) {
+        if timer.is_due(timeout, cx.now) {
             let committed = if let DeparturePhase::Committed(at) = self.record.phase { Some(at) } else { None };
             let end = MoveEnd { id: self.record.id, committed, generation: self.record.generation };
             cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));

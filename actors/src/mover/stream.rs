@@ -15,23 +15,16 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Span, Time};
 
+use super::path::Path;
 use crate::role::{Event, LocalMessage, Timer};
 use crate::two_phase_commit::role::Context;
-
-/// Maximum number of pieces that the target has not acknowledged.
-const WINDOW: u64 = 16;
-
-/// While the copy keeps up with the writes it is *gentle*: its window, in pieces, is the ordered rate in bytes per
-/// second divided by this. The target's own clients wait behind the pieces in its log, and a small window slows the
-/// copy down whenever the target is busy.
-const RATE_PER_PIECE: u64 = 16 << 20;
 
 /// The pause between two rounds.
 const BETWEEN_ROUNDS: Span = Span::from_millis(5);
 /// The pause between two rounds while a transaction in the shard waits for another group.
 const WHILE_WAITING: Span = Span::from_millis(200);
 
-/// After a round this short, the next one can be the last.
+/// After a round this short, or of two [trips](super::path), the next one can be the last.
 const SHORT_ROUND: Span = Span::from_millis(20);
 
 /// After this many rounds that were not clearly shorter than the one before, the rate is no longer limited, and a round
@@ -40,8 +33,9 @@ const SHORT_ROUND: Span = Span::from_millis(20);
 const STALLS: u32 = 3;
 const SMALL_ROUND: u64 = 1 << 20;
 
-/// The first interval for repeating a message on which writes wait, and the longest for any message.
+/// The shortest interval for repeating a message on which writes wait.
 pub(super) const URGENT_RETRY: Span = Span::from_millis(10);
+/// Backoff makes no interval longer than this, because the repetitions are small, and find the target's next leader.
 const MAX_RETRY_INTERVAL: Span = Span::from_millis(1_000);
 
 /// When a message without a response is repeated.
@@ -61,15 +55,10 @@ impl RetryTimer {
         if now < self.at {
             return false;
         }
-        self.at = now + Span(first.0 << self.times.min(8)).min(MAX_RETRY_INTERVAL);
+        self.at = now + Span(first.0 << self.times.min(8)).min(MAX_RETRY_INTERVAL).max(first);
         self.times = self.times.saturating_add(1);
         true
     }
-}
-
-/// The window of a copy that keeps up.
-pub(super) fn gentle_window(bytes_per_second: u64) -> u64 {
-    (bytes_per_second / RATE_PER_PIECE).clamp(1, WINDOW)
 }
 
 /// The pace of all streams of a group together.
@@ -107,6 +96,7 @@ pub(super) struct HeldPiece {
 pub(super) struct Rounds {
     current: Option<OpenRound>,
     last: Option<EndedRound>,
+    is_last_short: bool,
     /// The bytes of the largest one.
     largest: u64,
     /// Rounds that end before this time lead to no attempt.
@@ -134,18 +124,19 @@ struct EndedRound {
 impl Rounds {
     /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the
     /// copy goes. Each further one would be longer by the same factor, so the rate is lifted at once.
-    fn add(&mut self, bytes: u64, now: Time) {
+    fn add(&mut self, bytes: u64, short: Span, now: Time) {
         let Some(OpenRound { begun, bytes: total }) = &mut self.current else { return };
         *total += bytes;
-        if self.count > 0 && *total > self.largest && now.since(*begun) > SHORT_ROUND {
+        if self.count > 0 && *total > self.largest && now.since(*begun) > short {
             self.stalls = self.stalls.max(STALLS);
         }
     }
 
-    fn end(&mut self, now: Time) {
+    fn end(&mut self, short: Span, now: Time) {
         let Some(OpenRound { begun, bytes }) = self.current.take() else { return };
         let took = now.since(begun);
-        let is_stall = took > SHORT_ROUND && self.last.is_some_and(|last| took.0 > last.took.0 / 4 * 3);
+        self.is_last_short = took <= short;
+        let is_stall = took > short && self.last.is_some_and(|last| took.0 > last.took.0 / 4 * 3);
         self.stalls = self.stalls.saturating_add(u32::from(is_stall));
         self.largest = self.largest.max(bytes);
         self.last = Some(EndedRound { took, bytes });
@@ -161,8 +152,7 @@ impl Rounds {
     /// When the next round should begin, unless it is urgent. While the copy keeps up, none is needed before the next
     /// attempt.
     fn next(&self) -> Time {
-        let is_short = self.last.is_some_and(|last| last.took <= SHORT_ROUND);
-        if is_short { self.no_attempt_before } else { Time(0) }
+        if self.is_last_short { self.no_attempt_before } else { Time(0) }
     }
 
     /// Whether a round has just ended after which an attempt is worthwhile.
@@ -170,8 +160,8 @@ impl Rounds {
         if self.current.is_some() || self.waits_for.is_some() || self.ended < self.no_attempt_before {
             return false;
         }
-        let Some(EndedRound { took, bytes }) = self.last else { return false };
-        took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
+        let Some(EndedRound { bytes, .. }) = self.last else { return false };
+        self.is_last_short || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
     }
 
     /// The rate of the current or last round, in bytes per second.
@@ -196,6 +186,13 @@ pub(super) enum Urgency {
 }
 
 #[derive(Clone, Debug)]
+struct SentPiece {
+    piece: MovePiece,
+    /// `None` once it was sent again, because an acknowledgement may then be of either copy.
+    at: Option<Time>,
+}
+
+#[derive(Clone, Debug)]
 struct SentSeal {
     attempt: u64,
     summary: ShardSummary,
@@ -206,9 +203,10 @@ struct SentSeal {
 #[derive(Clone, Debug)]
 pub(super) struct CopyStream {
     id: StreamId,
+    offered_at: Time,
     /// Where its history begins; `None` until the target has responded to the offer.
     start: Option<HistoryCursor>,
-    unacknowledged: VecDeque<MovePiece>,
+    unacknowledged: VecDeque<SentPiece>,
     acknowledged_pieces: u64,
     acknowledged_bytes: u64,
     /// From the request for a piece until it is sent.
@@ -224,6 +222,7 @@ pub(super) struct CopyStream {
     /// The seal of the last piece, if it has one.
     seal: Option<SentSeal>,
     pub(super) rounds: Rounds,
+    pub(super) path: Path,
 }
 
 impl CopyStream {
@@ -231,6 +230,7 @@ impl CopyStream {
     pub(super) fn new(id: StreamId, now: Time) -> CopyStream {
         CopyStream {
             id,
+            offered_at: now,
             start: None,
             unacknowledged: VecDeque::new(),
             acknowledged_pieces: 0,
@@ -242,6 +242,7 @@ impl CopyStream {
             is_probed: false,
             seal: None,
             rounds: Rounds::default(),
+            path: Path::default(),
         }
     }
 
@@ -276,8 +277,12 @@ impl CopyStream {
         self.next_pull = self.next_pull.min(now);
     }
 
-    fn probe_delay(urgency: Urgency, cx: &Context<'_>) -> Span {
-        if matches!(urgency, Urgency::Seal(_)) { URGENT_RETRY } else { cx.shared.probe_after }
+    fn probe_delay(&self, urgency: Urgency, cx: &Context<'_>) -> Span {
+        self.path.timeout(if matches!(urgency, Urgency::Seal(_)) { URGENT_RETRY } else { cx.shared.probe_after })
+    }
+
+    fn short_round(&self) -> Span {
+        self.path.trips(2).max(SHORT_ROUND)
     }
 
     /// Keeps a piece that the replica has made until it is [sent](CopyStream::send).
@@ -310,38 +315,53 @@ impl CopyStream {
         self.next_pull = self.next_pull + Span(bytes.saturating_mul(1_000_000) / record.to.bytes_per_second.max(1));
         self.rounds.rows_left = rows_left;
         self.rounds.waits_for = waits_for;
-        self.rounds.add(bytes, cx.now);
+        self.rounds.add(bytes, self.short_round(), cx.now);
         let seal = piece.seal.as_ref().map(|seal| SentSeal {
             attempt: seal.attempt,
             summary: seal.summary.clone(),
             is_confirmed: false,
         });
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
-        self.probe.get_or_insert(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
+        self.probe = self.probe.or(Some(RetryTimer::at(cx.now + self.probe_delay(urgency, cx))));
         cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
-        self.unacknowledged.push_back(piece);
+        self.unacknowledged.push_back(SentPiece { piece, at: Some(cx.now) });
     }
 
-    pub(super) fn on_progress(&mut self, progress: &CopyProgress, urgency: Urgency, cx: &mut Context<'_>) {
+    pub(super) fn on_progress(
+        &mut self,
+        progress: &CopyProgress,
+        record: &Departure,
+        urgency: Urgency,
+        cx: &mut Context<'_>,
+    ) {
         let Some(new) = progress.pieces.checked_sub(self.acknowledged_pieces) else { return };
         if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
             return;
         }
-        self.start.get_or_insert(progress.history);
-        let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
+        if self.start.is_none() {
+            self.start = Some(progress.history);
+            let was_repeated = self.probe.is_some_and(|probe| probe.times > 1);
+            self.path.on_first_response(cx.now.since(self.offered_at), was_repeated);
+        }
+        for SentPiece { piece, at } in self.unacknowledged.drain(..new as usize) {
+            self.acknowledged_bytes += piece.rows.len() as u64;
+            if let Some(at) = at {
+                self.path.on_acknowledged(cx.now.since(at), record.to.bytes_per_second);
+            }
+        }
         self.acknowledged_pieces = progress.pieces;
-        self.acknowledged_bytes += bytes as u64;
         self.is_probed = false;
 
         // The response to a probe shows no progress, so the pieces in flight were lost.
         if new == 0 {
-            for piece in &self.unacknowledged {
+            for SentPiece { piece, at } in &mut self.unacknowledged {
+                *at = None;
                 cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
                 cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
             }
         }
         if !self.unacknowledged.is_empty() {
-            self.probe = Some(RetryTimer::at(cx.now + CopyStream::probe_delay(urgency, cx)));
+            self.probe = Some(RetryTimer::at(cx.now + self.probe_delay(urgency, cx)));
             return;
         }
 
@@ -351,7 +371,7 @@ impl CopyStream {
             seal.is_confirmed |= progress.state == CopyState::Complete;
         }
         if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
-            self.rounds.end(cx.now);
+            self.rounds.end(self.short_round(), cx.now);
             let pause = if self.rounds.waits_for.is_some() { WHILE_WAITING } else { BETWEEN_ROUNDS };
             self.next_pull = self.next_pull.max(cx.now + pause);
         }
@@ -362,7 +382,7 @@ impl CopyStream {
         if self.held(urgency).is_none() {
             self.send(record, urgency, cx);
         }
-        let probe_delay = CopyStream::probe_delay(urgency, cx);
+        let probe_delay = self.probe_delay(urgency, cx);
         if self.probe.as_mut().is_some_and(|probe| probe.is_due(probe_delay, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
             self.is_probed = true;
@@ -372,7 +392,8 @@ impl CopyStream {
 
         let probe = self.probe.map(|probe| probe.at);
         let is_gentle = urgency == Urgency::Paced && self.rounds.stalls == 0;
-        let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
+        let rate = record.to.bytes_per_second;
+        let window = if is_gentle { self.path.gentle_window(rate) } else { self.path.full_window(rate) };
         if self.is_pulling || self.unacknowledged.len() as u64 >= window {
             return probe;
         }

@@ -5,6 +5,7 @@
 //! > accounts NUMBER [host=S]                 an order to move accounts 1, 2 and 11 from s0 to a shard of g2
 //! > two                                      begins anew; g1 also has s2, and `move` and `write` take `shard=2`
 //! > wait MS                                  time passes
+//! > delay MS                                 from now on, a message takes this long
 //! > lose KIND                                the next message of this kind is lost
 //! > cut | heal                               all messages are lost, or none
 //! > hold | release                           a transfer in s0 is prepared for g2, or aborted
@@ -21,7 +22,7 @@
 //! ```
 //!
 //! The output has the time, and what each group logs, sends and answers. A proposal is applied at once; a message takes
-//! 1 ms.
+//! 1 ms at first.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -56,8 +57,6 @@ use crate::role::{Effect, Input, LocalMessage, Message, Role};
 use crate::testing;
 use crate::two_phase_commit::TxnConfig;
 
-const DELAY: Span = Span::from_millis(1);
-
 fn map() -> ShardMap {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     ShardMap::new(Layout::Range(vec![range(1, 10), range(11, 20)]), vec![GroupId(1), GroupId(2)])
@@ -87,6 +86,7 @@ struct World {
     inputs: VecDeque<(usize, Input)>,
     /// The messages in flight, each with its arrival time and its receiver.
     network: VecDeque<(Time, usize, TxnMessage)>,
+    delay: Span,
     is_cut: bool,
     is_brief: bool,
     /// The kinds of message whose next one is lost.
@@ -110,6 +110,7 @@ impl World {
             groups: [0, 1].map(group),
             inputs: VecDeque::new(),
             network: VecDeque::new(),
+            delay: Span::from_millis(1),
             is_cut: false,
             is_brief: false,
             lose: Vec::new(),
@@ -197,7 +198,7 @@ impl World {
             self.record(group, &format!("sends {kind}{detail}{}", if is_lost { " (lost)" } else { "" }));
         }
         if !is_lost && matches!(message, TxnMessage::Move(_)) {
-            self.network.push_back((self.now + DELAY, 1 - group, message));
+            self.network.push_back((self.now + self.delay, 1 - group, message));
         }
     }
 
@@ -387,6 +388,7 @@ impl World {
             }
             "room" => self.local(1, LocalMessage::FreeSpace(words[1].parse().unwrap())),
             "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
+            "delay" => self.delay = Span::from_millis(words[1].parse().unwrap()),
             "lose" => self.lose.push(words[1].to_owned()),
             "brief" => self.is_brief = true,
             "cut" | "heal" => self.is_cut = words[0] == "cut",
@@ -457,6 +459,7 @@ scripts!(
     the_pace_is_kept_and_a_pause_stops_the_copy,
     a_resumed_move_catches_up_before_it_stops_writes,
     the_window_grows_with_the_rate,
+    a_long_path_gets_a_larger_window_and_no_piece_twice,
     two_moves_share_the_rate_of_their_group,
     two_moves_hand_over_one_at_a_time,
     a_new_leader_of_the_source_begins_a_new_stream,
