@@ -22,6 +22,7 @@ use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::window::LogWindow;
 use crate::paxos::{are_leaders_in_order, can_apply, split_into_parts};
 use crate::role::{Effects, Event, LocalMessage};
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, NodeId, Slot};
 use drachma_protocol::log::lineage::LogStart;
@@ -37,8 +38,11 @@ use drachma_protocol::time::{Span, Time};
 use super::common::Context;
 use super::log_disk::LogDisk;
 
-/// Minimum interval between identical requests to a leader.
-const RETRY_INTERVAL: Span = Span::from_millis(20);
+/// Minimum interval between identical requests to a leader. It grows with the time that the leader takes to respond.
+const RETRY_FLOOR: Span = Span::from_millis(20);
+/// The longest such interval, because writes may wait for this replica after a partition. On slower links, the leader
+/// ignores requests for entries that are still on their way.
+const RETRY_LIMIT: Span = Span::from_millis(1_000);
 /// Maximum number of entries kept that arrive too early: the leader's window, plus some that are chosen already.
 const EARLY_SLOTS: usize = 16;
 /// Bytes of entries kept in memory for applying while catching up. Further entries are read back from the disk.
@@ -71,6 +75,8 @@ pub(super) struct Acceptor {
     disk: LogDisk,
     sync: Option<PartialSync>,
     last_request: Option<MissingRequest>,
+    // The time from a request for missing entries until they arrive.
+    resend_delay: DelayEstimate,
     // Entries that arrived too early, with their senders.
     early: BTreeMap<Slot, (NodeId, Accept)>,
 }
@@ -104,6 +110,8 @@ struct PartialSync {
 struct MissingRequest {
     missing: Missing,
     at: Time,
+    // Whether it was sent once, and has had no response, so that the next one can be timed.
+    is_timed: bool,
 }
 
 impl Acceptor {
@@ -129,6 +137,7 @@ impl Acceptor {
             skipped: recovered.skipped,
             sync: None,
             last_request: None,
+            resend_delay: DelayEstimate::default(),
             early: BTreeMap::new(),
         }
     }
@@ -372,7 +381,7 @@ impl Acceptor {
         self.tail = TailStatus::default();
         let record = SynchroniseRecord { ballot, from: chosen, entries, chosen };
         self.persist(vec![WalRecord::Synchronise(record)], cx.effects);
-        self.last_request = None;
+        self.on_missing_arrived(cx.common.now);
         self.acknowledge(node, cx);
         self.choose(leader_chosen);
     }
@@ -437,6 +446,7 @@ impl Acceptor {
             self.log.append(accept.entry);
             self.reached = self.log.length();
             self.persist(vec![WalRecord::Accept(record)], cx.effects);
+            self.on_missing_arrived(cx.common.now);
         }
         self.acknowledge(node, cx);
         self.choose(accept.chosen);
@@ -487,11 +497,34 @@ impl Acceptor {
         let now = cx.common.now;
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
         let missing = Missing { ballot, synchronised, from, process_nonce: cx.common.config.process_nonce() };
-        if self.last_request.as_ref().is_some_and(|last| last.missing == missing && now < last.at + RETRY_INTERVAL) {
-            return;
+        let same = self.last_request.as_ref().filter(|last| last.missing == missing);
+        if let Some(last) = same {
+            if now.since(last.at) < self.resend_delay.timeout(RETRY_FLOOR).min(RETRY_LIMIT) {
+                return;
+            }
+            self.resend_delay.back_off();
         }
-        self.last_request = Some(MissingRequest { missing: missing.clone(), at: now });
+        self.last_request = Some(MissingRequest { missing: missing.clone(), at: now, is_timed: same.is_none() });
         cx.send_leader(node, PaxosMessage::Missing(missing));
+    }
+
+    fn on_missing_arrived(&mut self, now: Time) {
+        if let Some(request) = self.last_request.take().filter(|request| request.is_timed) {
+            self.resend_delay.record(now.since(request.at));
+        }
+    }
+
+    /// The leader has responded without entries, so nothing that is slow is on its way.
+    pub(super) fn on_hint(&mut self) {
+        self.resend_delay.end_backoff();
+        if let Some(request) = &mut self.last_request {
+            request.is_timed = false;
+        }
+    }
+
+    /// A connection is back. Its loss explains the missing responses.
+    pub(super) fn on_link_restored(&mut self) {
+        self.resend_delay.end_backoff();
     }
 
     /// Acknowledges the length of the log, once it is on disk.

@@ -138,9 +138,9 @@ impl Common {
         nodes.into_iter().filter(|node| *node != self.config.node)
     }
 
-    /// Requests the chosen entries from `from` on.
-    pub(super) fn fetch(&self, from: Slot) -> PaxosMessage {
-        PaxosMessage::FetchChosen(FetchChosen { from, mark: self.mark })
+    /// Requests the chosen entries from `from` on, as many as fit `bytes`.
+    pub(super) fn fetch(&self, from: Slot, bytes: u64) -> PaxosMessage {
+        PaxosMessage::FetchChosen(FetchChosen { from, mark: self.mark, bytes })
     }
 
     /// The response to requests that require the leader.

@@ -2,6 +2,7 @@
 //! operator.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use drachma_protocol::ids::{NodeId, Origin, Slot};
 
@@ -38,9 +39,15 @@ pub(super) enum Purpose {
 impl LogReader {
     /// Begins to read the entries before `until`, or as many as fit into one part.
     pub(super) fn read(&mut self, purpose: Purpose, from: Slot, until: Slot, effects: &mut Effects) {
+        self.read_up_to(PART_BYTES, purpose, from..until, effects);
+    }
+
+    /// Begins to read as many of these entries as fit `bytes`, but at least one.
+    pub(super) fn read_up_to(&mut self, bytes: usize, purpose: Purpose, slots: Range<Slot>, effects: &mut Effects) {
+        let Range { start: from, end: until } = slots;
         assert!(from < until, "at least one entry is requested");
         self.reads.push_back(Read { from, purpose });
-        effects.push(Effect::Fetch { from, until, bytes: PART_BYTES });
+        effects.push(Effect::Fetch { from, until, bytes });
     }
 
     /// Reads the next entries to apply, so that the disk works while the backlog is applied.

@@ -18,13 +18,14 @@
 //! | [`repair`] | the known damage | restores a lost snapshot, and fills holes in the log and in the history |
 //! | [`rollback`] | how far others have come | reveals that a group was set back to old copies of its disks |
 //!
-//! All of them read [`common`]. [`space`] keeps the disk from filling, [`prefix`] compares logs, and [`operator`]
-//! answers the command line. A [`witness`] is a replica that applies nothing.
+//! All of them read [`common`]. [`space`] keeps the disk from filling, [`prefix`] compares logs, [`flow`] paces
+//! requests to peers, and [`operator`] answers the command line. A [`witness`] is a replica that applies nothing.
 
 mod acceptor;
 mod announcer;
 mod common;
 mod executor;
+mod flow;
 #[cfg(test)]
 mod hole_tests;
 mod learner;
@@ -53,7 +54,7 @@ use drachma_protocol::message::damage::DamageStatus;
 use drachma_protocol::message::load::Measurement;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
 use drachma_protocol::message::paxos::{
-    ChosenEntries, FetchChosen, Heartbeat, HeartbeatAck, Prepare, SnapshotPiece, Standing,
+    ChosenEntries, FetchChosen, FlowSignal, Heartbeat, HeartbeatAck, Prepare, SnapshotPiece, Standing,
 };
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::Grant;
@@ -61,13 +62,16 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::Time;
 
 use crate::role::local::HeartbeatSeen;
-use crate::role::{Effect, Effects, Event, Input, LastState, LocalMessage, Message, Role, RoleSummary, Timer};
+use crate::role::{
+    Backlog, Direction, Effect, Effects, Event, Input, LastState, LocalMessage, Message, Role, RoleSummary, Timer,
+};
 use acceptor::{Acceptor, Vote};
 use announcer::Announcer;
 pub use common::ReplicaConfig;
 use common::{Common, HeardLeader, run_tasks};
 use executor::{Executor, Serving};
-use learner::{Learner, Source};
+use flow::Flow;
+use learner::{Echo, Learner, Source};
 use log_reader::{LogReader, Purpose};
 use members::MembersReport;
 use reads::Reads;
@@ -265,6 +269,9 @@ impl Replica {
             PaxosMessage::ChosenEntries(hint) if hint.entries.is_empty() => {
                 // A leader's hint looks like the response of a replica that lacks the entry.
                 let may_refuse = from.role != RoleKind::Leader && executor.is_restoring(acceptor);
+                if from.role == RoleKind::Leader {
+                    acceptor.on_hint();
+                }
                 if !(may_refuse && repair.on_refused(node, hint.start, executor)) {
                     learner.on_hint(node, hint.chosen, acceptor, executor, cx);
                 }
@@ -279,7 +286,8 @@ impl Replica {
             PaxosMessage::FetchRows(fetch) if !is_witness => {
                 repair.on_fetch_rows(node, &fetch, acceptor, executor, snapshots, cx);
             }
-            PaxosMessage::HistoryRows(rows) => repair.on_rows(node, &rows, executor.ledger(), effects),
+            PaxosMessage::HistoryRows(rows) => repair.on_rows(node, &rows, executor.ledger(), cx),
+            PaxosMessage::Flow(signal) => self.on_flow_signal(node, signal, effects),
             PaxosMessage::Claims(update) if rollback.is_own_voter(node, common) => {
                 rollback.on_claims(&update, acceptor, executor.ledger(), cx);
             }
@@ -408,18 +416,31 @@ impl Replica {
     fn on_chosen_entries(&mut self, node: NodeId, message: ChosenEntries, effects: &mut Effects) {
         let Replica { common, acceptor, executor, learner, snapshots, .. } = self;
         let cx = &mut common.with(effects);
+        let bytes = learner::size_of_entries(&message.entries);
         if let Some(until) = repair::gap_end(acceptor, executor).filter(|until| message.start < *until) {
-            if repair::fill_gap(node, message, until, acceptor, executor, cx) {
+            if repair::fill_gap(node, message, until, acceptor, executor, cx)
+                && learner.on_entries(node, bytes, executor.end(), common.now)
+            {
                 learner.end_catch_up(); // The next part is requested once these are applied.
                 snapshots.interrupt_download();
             }
             return;
         }
         let chosen = message.chosen;
+        let known = acceptor.log().chosen();
+        if !learner::learn(node, message, executor.last_leader(), acceptor, cx) {
+            return;
+        }
         // While the state is being restored, the catch-up serves only that, and the leader updates the log.
-        if learner::learn(node, message, executor.last_leader(), acceptor, cx) && !executor.is_restoring(acceptor) {
+        if executor.is_restoring(acceptor) {
+            if acceptor.log().chosen() > known {
+                learner.on_update(node, bytes, common.now);
+            }
+            return;
+        }
+        learner.raise_target(chosen);
+        if learner.on_entries(node, bytes, acceptor.log().chosen(), common.now) {
             snapshots.interrupt_download();
-            learner.raise_target(chosen);
             learner.continue_catch_up(acceptor, executor, cx);
         }
     }
@@ -475,14 +496,65 @@ impl Replica {
             // It has asked around, and lacks more than entries.
             return learner.on_hint(node, message.slot, acceptor, executor, cx);
         }
-        let is_newer = message.slot > executor.ledger().applied() && message.slot > executor.first_wanted(acceptor);
-        if learner.source() == Some(node) && (is_newer || skips_hole) && !snapshots.is_copying() {
+        let is_wanted = wants_snapshot(message.slot, acceptor, executor, repair);
+        if learner.source() == Some(node) && is_wanted && !snapshots.is_copying() {
             repair.on_offer();
             snapshots.on_piece(node, message, acceptor, learner, executor, cx);
         }
     }
 
-    /// Repeats the request of the catch-up if that is due: for a piece of a snapshot, or else for entries.
+    /// Loads the next chunk of the snapshot that is being fetched, unless entries have overtaken that.
+    fn load_snapshot_chunk(&mut self, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        match snapshots.loading() {
+            Some(slot) if wants_snapshot(slot, acceptor, executor, repair) => {
+                snapshots.load_chunk(acceptor, learner, &mut common.with(effects));
+            }
+            Some(_) => snapshots.interrupt_download(),
+            None => {}
+        }
+    }
+
+    /// The flows of all requests to other replicas.
+    fn flows(&mut self) -> impl Iterator<Item = &mut Flow> {
+        self.learner.flows().into_iter().chain([self.snapshots.copy_flow(), self.repair.flow()])
+    }
+
+    fn on_flow_signal(&mut self, node: NodeId, signal: FlowSignal, effects: &mut Effects) {
+        let now = self.common.now;
+        match signal {
+            // The echo must not overtake a response that waits for the disk. If that hangs, the peer turns to another.
+            FlowSignal::Probe(_) if self.is_reading_for(node) => {}
+            FlowSignal::Probe(at) => self.common.with(effects).send(node, PaxosMessage::Flow(FlowSignal::Echo(at))),
+            FlowSignal::Echo(probed_at) => self.on_echo(node, probed_at, effects),
+            FlowSignal::Sending(bytes) => {
+                for flow in self.flows() {
+                    flow.on_sending(node, bytes, now);
+                }
+            }
+        }
+    }
+
+    fn is_reading_for(&self, node: NodeId) -> bool {
+        self.log_reader.is_reading_for(node) || self.snapshots.is_reading_for(node) || self.repair.is_reading_for(node)
+    }
+
+    fn on_echo(&mut self, node: NodeId, probed_at: Time, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        let cx = &mut common.with(effects);
+        repair.flow().on_echo(node, probed_at, common.now);
+        snapshots.on_echo(node, probed_at, cx);
+        match learner.on_echo(node, probed_at, snapshots.patience(), common.now) {
+            Echo::Nothing => {}
+            Echo::Lost => self.repeat_request(effects),
+            Echo::Replacement => {
+                snapshots.interrupt_download();
+                learner.turn_to(node, executor.first_wanted(acceptor), cx);
+            }
+        }
+    }
+
+    /// Checks on the catch-up if that is due: probes for a response that is late, or else makes another request.
     fn retry_catch_up(&mut self, effects: &mut Effects) {
         let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
         if learner.deadline().is_none_or(|retry| common.now < retry) {
@@ -497,9 +569,22 @@ impl Replica {
         cx.effects.timer(Timer::ReplicaCatchUp);
         if common.is_out_of_space() {
             snapshots.discard_download();
-            learner.postpone_retry(common.now);
-        } else if !snapshots.retry_download(learner, cx) {
-            learner.ask_next(&repair.sources(acceptor, executor, common), lacks, cx);
+            return learner.pause(common.now);
+        }
+        snapshots.keep_source_snapshot(learner, cx);
+        if learner.is_waiting() {
+            learner.probe(&repair.sources(acceptor, executor, common), snapshots.patience(), cx);
+        } else {
+            self.repeat_request(effects);
+        }
+    }
+
+    /// Repeats the request of the catch-up: for a piece of a snapshot, or else for entries.
+    fn repeat_request(&mut self, effects: &mut Effects) {
+        let Replica { common, acceptor, executor, learner, snapshots, repair, .. } = self;
+        let cx = &mut common.with(effects);
+        if !snapshots.retry_download(learner, cx) {
+            learner.ask_next(&repair.sources(acceptor, executor, common), executor.first_wanted(acceptor), cx);
         }
     }
 
@@ -568,6 +653,7 @@ impl Replica {
             return self.acceptor.trim();
         }
 
+        self.load_snapshot_chunk(effects);
         // Install a downloaded state before anything else uses the old one.
         if self.snapshots.install(&mut self.executor, effects) {
             self.repair.on_installed();
@@ -699,6 +785,12 @@ impl Replica {
     }
 }
 
+/// Whether another replica's snapshot of `slot` would get this one further.
+fn wants_snapshot(slot: Slot, acceptor: &Acceptor, executor: &Executor, repair: &Repair) -> bool {
+    let is_newer = slot > executor.ledger().applied() && slot > executor.first_wanted(acceptor);
+    is_newer || repair.skips_hole_with(slot, acceptor, executor)
+}
+
 impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         let Replica {
@@ -730,7 +822,7 @@ impl Role for Replica {
             Input::TaskDone => {
                 self.announcer.on_task_done(executor.ledger());
                 executor.ledger_mut().collect_finished();
-                for file in snapshots.on_task_done(learner, executor.ledger(), cx) {
+                for file in snapshots.on_task_done(executor.ledger(), cx) {
                     repair::on_file_damaged(file, acceptor, executor.ledger_mut(), snapshots, cx);
                 }
                 snapshots.advance_copy(acceptor, learner, executor, cx);
@@ -748,6 +840,7 @@ impl Role for Replica {
             Input::LogDamaged(damage) => repair.on_log_damaged(damage, acceptor),
             Input::Link { node, up: true } => {
                 repair.retry_now();
+                acceptor.on_link_restored();
                 rollback.on_link(node, executor.ledger(), cx);
             }
             Input::Link { node, up: false } => {
@@ -759,6 +852,11 @@ impl Role for Replica {
                 repair.on_groups(&groups, common.config.group);
                 members.on_groups(&groups, common.config.group);
                 rollback.on_groups(&groups, common.config.group);
+            }
+            Input::Backlog(Backlog { node, direction: Direction::Inbound, .. }) => {
+                for flow in self.flows() {
+                    flow.on_heard(node, now);
+                }
             }
             Input::Owners(_) | Input::Map(_) | Input::Backlog(_) => {}
             Input::Quarantine(slot) => executor.set_quarantine(slot),

@@ -415,7 +415,7 @@ mod tests {
         while other.len() < log.len() {
             let mut bytes = Vec::new();
             match other.len().checked_sub(snapshot.links.rows()) {
-                None => snapshot.links.read(other.len(), 1, &mut open, &mut bytes),
+                None => _ = snapshot.links.read(other.len(), 1, &mut open, &mut bytes),
                 Some(row) => snapshot.encode(row as usize, &mut bytes),
             }
             match RowOrGap::<Row>::decode(&mut Reader::new(&bytes)).unwrap() {

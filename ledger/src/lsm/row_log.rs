@@ -356,23 +356,26 @@ impl LinkedFiles {
     }
 
     /// Appends encoded rows from `position` on, as in a snapshot, until `out` has `limit` bytes, the file ends, or a
-    /// hole begins. `open` finds a file by its number.
-    pub(crate) fn read(&self, position: u64, limit: usize, open: FileOpener<'_>, out: &mut Vec<u8>) {
+    /// hole begins. `open` finds a file by its number. Returns the number of rows.
+    pub(crate) fn read(&self, position: u64, limit: usize, open: FileOpener<'_>, out: &mut Vec<u8>) -> u32 {
         if position >= self.rows() {
-            return;
+            return 0;
         }
         let batch = position / self.batch;
         let first = (position % self.batch) as usize;
-        let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(PagedFile::open::<u64>) else { return };
+        let Some((pages, _)) = open(self.batches[batch as usize].0).and_then(PagedFile::open::<u64>) else { return 0 };
+        let mut count = 0;
         for number in first / ROWS_PER_PAGE..self.batch as usize / ROWS_PER_PAGE {
-            let Some(page) = pages.read(number) else { return };
+            let Some(page) = pages.read(number) else { return count };
             for row in first.saturating_sub(number * ROWS_PER_PAGE)..ROWS_PER_PAGE {
                 out.extend_from_slice(row_of_page(&page, ROWS_PER_PAGE, row));
+                count += 1;
                 if out.len() >= limit {
-                    return;
+                    return count;
                 }
             }
         }
+        count
     }
 }
 

@@ -147,12 +147,19 @@ impl LinkedRows {
     }
 
     /// Some rows from a position on; none after the last, or in a hole. `open` finds a file by its number.
-    pub fn read(&self, at: HistoryPosition, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> Vec<u8> {
+    pub fn read(&self, at: HistoryPosition, open: &mut dyn FnMut(u64) -> Option<Arc<dyn RowFile>>) -> EncodedRows {
         let links = self.0.of(at.log);
-        let mut rows = Vec::with_capacity(CHUNK_BYTES + 4096);
-        links.read(at.position, CHUNK_BYTES - 4096, open, &mut rows);
-        rows
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES + 4096);
+        let count = links.read(at.position, CHUNK_BYTES - 4096, open, &mut bytes);
+        EncodedRows { bytes, count }
     }
+}
+
+/// Consecutive rows of one log of the history.
+#[derive(Debug)]
+pub struct EncodedRows {
+    pub bytes: Vec<u8>,
+    pub count: u32,
 }
 
 /// The expected number of the next chunk, and the checksum of the last one, which it must contain.

@@ -15,7 +15,7 @@
 //! | 0..4 | checksum of the rest |
 //! | 4..8 | length of the data after the head; 0 for the end |
 //! | 8..12 | length before compression; 0 for the end |
-//! | 12..16 | the header's checksum |
+//! | 12..16 | the header's checksum; in rows of the history, their number |
 //! | 16..24 | offset of the chunk in the file |
 //! | 24.. | a chunk of [`crate::snapshot`], compressed with LZ4 (block format) |
 //!
@@ -36,8 +36,8 @@ use drachma_protocol::wire;
 use super::mirror::{self, Header, SnapshotCopy, SnapshotSource};
 use crate::lsm::{RowDevice, RowFile, StorageTask, catch_holes};
 use crate::snapshot::{
-    CHUNK_LIMIT, HistoryLog, HistoryPosition, KnownRows, LinkedRows, Snapshot, SnapshotDecodeError, SnapshotDecoder,
-    SnapshotEncoder,
+    CHUNK_LIMIT, EncodedRows, HistoryLog, HistoryPosition, KnownRows, LinkedRows, Snapshot, SnapshotDecodeError,
+    SnapshotDecoder, SnapshotEncoder,
 };
 use crate::{Genesis, HistoryFileSet, Ledger};
 
@@ -290,6 +290,20 @@ pub(super) fn declared_length(head: &[u8]) -> Option<usize> {
     (length <= lz4_flex::block::get_maximum_output_size(CHUNK_LIMIT)).then_some(CHUNK_HEAD_BYTES + length)
 }
 
+/// The offset after a chunk that was [read] at `offset`; `None` at the end of the file. Rows may have ended there, too.
+pub fn next_offset(offset: u64, chunk: &[u8]) -> Option<u64> {
+    if u32_at(chunk, 8)? == 0 {
+        return None;
+    }
+    offset.checked_add(if is_in_file(offset) { chunk.len() as u64 } else { u32_at(chunk, 12)?.into() })
+}
+
+/// Removes the first of several chunks, and returns it. Takes all bytes if its head is invalid, so that [`decode`] fails.
+pub fn split_chunk(chunks: &mut Bytes) -> Bytes {
+    let length = declared_length(chunks).unwrap_or(usize::MAX).min(chunks.len());
+    chunks.split_to(length)
+}
+
 /// The four bytes at a position, as a number.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     bytes.get(at..)?.first_chunk().copied().map(u32::from_be_bytes)
@@ -371,9 +385,11 @@ fn read_rows<D: SnapshotDevice>(
 ) -> Result<Option<Bytes>, D::Error> {
     let Some(linked) = read_list(device, group, slot)? else { return Ok(None) };
     let mut opened = Ok(());
-    let rows = linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
+    let EncodedRows { bytes, count } =
+        linked.read(at, &mut |number| open_linked(device, group, slot, number, &mut opened));
     opened?;
-    Ok((!rows.is_empty()).then(|| encode_chunk(offset_of(at), 0, &lz4_flex::block::compress(&rows), rows.len()).into()))
+    let encode = || encode_chunk(offset_of(at), count, &lz4_flex::block::compress(&bytes), bytes.len()).into();
+    Ok((count > 0).then(encode))
 }
 
 /// Opens a file, unless it is missing. If the device fails, stores the error in `opened`.

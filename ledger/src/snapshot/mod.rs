@@ -59,7 +59,7 @@ use crate::state::{LedgerClock, LedgerState};
 use crate::users::UserNumber;
 
 pub use crate::history::linked::{HistoryLog, HistoryPosition};
-pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
+pub use decode::{EncodedRows, KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// Maximum size of a chunk's rows in bytes.

@@ -164,7 +164,8 @@ fn linked_history_files_are_reopened_or_copied_row_by_row() {
             }
             while let Some(at) = loader.next_missing_row() {
                 assert!(by_rows && loader.clone().push(&chunks[2]).is_err(), "the next chunk has to wait");
-                let rows = LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned());
+                let rows =
+                    LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned()).bytes;
                 loader.push_rows(&rows).unwrap();
             }
         }
@@ -275,7 +276,8 @@ fn a_replica_with_the_first_rows_fetches_only_the_rest() {
             LinkedRows::gather(chunk, &mut gathered);
             loader.push(chunk).unwrap();
             while let Some(at) = loader.next_missing_row() {
-                let more = LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned());
+                let more =
+                    LinkedRows::new(&gathered).unwrap().read(at, &mut |number| files.get(&number).cloned()).bytes;
                 loader.push_rows(&more).unwrap();
                 rows += more.len();
             }

@@ -104,7 +104,7 @@ fn fetched(ledger: &mut Ledger, known: Option<KnownRows>) -> Ledger {
         decoder.push(&chunk).unwrap();
         while let Some(at) = decoder.next_missing_row() {
             let mut open = |number| snapshot.files().find(|file| file.number() == number).cloned();
-            decoder.push_rows(&LinkedRows::new(&linked).unwrap().read(at, &mut open)).unwrap();
+            decoder.push_rows(&LinkedRows::new(&linked).unwrap().read(at, &mut open).bytes).unwrap();
         }
     }
     decoder.finish().unwrap()

@@ -63,13 +63,15 @@ pub enum PaxosMessage {
     /// Replica to replica: requests a piece of a history file, or of their list.
     FetchFile(FetchFile),
     FilePiece(FilePiece),
+    /// Replica to replica: tells a slow response to any of these requests from a lost one.
+    Flow(FlowSignal),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex,
     19 => ReadIndexReply, 20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims, 24 => FetchFile,
-    25 => FilePiece,
+    25 => FilePiece, 26 => Flow,
 });
 
 impl PaxosMessage {
@@ -107,6 +109,7 @@ impl PaxosMessage {
             | PaxosMessage::Claims(_)
             | PaxosMessage::FetchFile(_)
             | PaxosMessage::FilePiece(_)
+            | PaxosMessage::Flow(_)
             | PaxosMessage::FetchSnapshot(_)
             | PaxosMessage::SnapshotPiece(_)
             | PaxosMessage::ReadIndex(_)
@@ -427,8 +430,10 @@ pub struct FetchChosen {
     pub from: Slot,
     /// The requester's chosen entries. A replica whose log contradicts them does not respond.
     pub mark: Option<LogMark>,
+    /// Maximum size of the response in bytes. It has at least one entry, however large.
+    pub bytes: u64,
 }
-wire_struct!(FetchChosen { from, mark });
+wire_struct!(FetchChosen { from, mark, bytes });
 
 /// Chosen entries, as many as fit a frame.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -459,15 +464,18 @@ pub struct FetchSnapshot {
     pub offset: u64,
     /// The version that was announced.
     pub version: u64,
+    /// The response ends with the chunk that reaches this size. With 0 there is none, and the receiver only keeps the
+    /// snapshot.
+    pub bytes: u64,
 }
-wire_struct!(FetchSnapshot { slot, offset, version });
+wire_struct!(FetchSnapshot { slot, offset, version, bytes });
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SnapshotPiece {
     pub slot: Slot,
     /// The offset of the piece, in bytes.
     pub offset: u64,
-    /// The piece with its head. Empty to announce that this snapshot exists.
+    /// One or more chunks with their heads. Empty to announce that this snapshot exists.
     pub piece: Bytes,
     /// In an announcement: the estimated size of the state and its history on a disk, in bytes.
     pub size: u64,
@@ -504,6 +512,18 @@ pub struct FilePiece {
     pub bytes: Bytes,
 }
 wire_struct!(FilePiece { file, offset, bytes });
+
+/// Flow control between a replica that fetches something and its source.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum FlowSignal {
+    /// Requests an echo of this time, which is on the sender's clock.
+    Probe(Time),
+    /// The sender has sent all its responses to the requests before that probe.
+    Echo(Time),
+    /// A response of this many bytes follows.
+    Sending(u64),
+}
+wire_enum!(FlowSignal { 1 => Probe, 2 => Echo, 3 => Sending });
 
 /// Requests a chunk of the history. Each position of a log has the same row on every replica, or a gap that garbage
 /// collection has left.

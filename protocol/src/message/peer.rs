@@ -156,7 +156,7 @@ mod tests {
         for (to, message) in [
             (
                 address(3, 2, RoleKind::Replica),
-                PeerMessage::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(7), mark: None })),
+                PeerMessage::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(7), mark: None, bytes: 0 })),
             ),
             (
                 address(3, 4, RoleKind::Participant),

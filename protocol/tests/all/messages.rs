@@ -66,7 +66,7 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
-    FetchSnapshot, FilePiece, Heartbeat, HeartbeatAck, HistoryRows, Missing, PreVoteReply, PreVoteRequest,
+    FetchSnapshot, FilePiece, FlowSignal, Heartbeat, HeartbeatAck, HistoryRows, Missing, PreVoteReply, PreVoteRequest,
     Prepare as PaxosPrepare, Promise, ReadIndex, ReadIndexReply, Refused as PaxosRefused, RollbackEvidence,
     SnapshotPiece, Standing, StartElection, StateDigest, Synchronise,
 };
@@ -370,7 +370,7 @@ fn every_definition_matches_the_code() {
         Ping, Relay, LogPosition, Reminder, MovedAccountsRequest, EncodedAction, OperationReply, EventAdvance
     );
     choices!(definitions, checked, owned, KINDS:
-        EntryContent, Command, MoveMessage, MoveCommand, PaxosMessage, TxnMessage, CatalogCommand
+        EntryContent, Command, MoveMessage, MoveCommand, PaxosMessage, FlowSignal, TxnMessage, CatalogCommand
     );
     choices!(definitions, checked, named, ALL: Pressure, CopyState, Standing);
     // These are tuples in the code, or are encoded by hand. No two of their fields have the same type, so the draws in

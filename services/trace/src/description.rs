@@ -205,6 +205,7 @@ impl Description {
             PaxosMessage::HistoryRows(m) => format!("of log {} from row {}, {} pages", m.log, m.first, m.pages.len()),
             PaxosMessage::FetchFile(m) => format!("{:016x}, byte {}", m.file.unwrap_or_default(), m.offset),
             PaxosMessage::FilePiece(m) => format!("{:016x}, byte {}", m.file.unwrap_or_default(), m.offset),
+            PaxosMessage::Flow(signal) => signal.kind().to_lowercase(),
             PaxosMessage::FetchSnapshot(m) => format!("at {}, byte {}", m.slot, m.offset),
             PaxosMessage::SnapshotPiece(m) => format!("at {}, byte {}", m.slot, m.offset),
         };

@@ -302,11 +302,11 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 standing: Default::default(),
             })
         }
-        (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),
+        (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None, bytes: chosen.0 }),
         (false, 6) => {
             // A snapshot's first version is the seed of its replica.
             let version = 1 + chosen.0 % 3 + 1000 * (start.0 % 2);
-            PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number(), version })
+            PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number(), version, bytes: chosen.0 })
         }
         (false, 7) => {
             // A snapshot offer, or arbitrary bytes.

@@ -49,7 +49,7 @@ fn pair_with(adjust: impl Fn(NodeConfig) -> NodeConfig) -> Pair {
     let asks = ClosureFactory(|_| {
         let ask = closure_role(|_, input, effects, _| {
             let Input::Request { origin, .. } = input else { return };
-            let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation), mark: None });
+            let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation), mark: None, bytes: 0 });
             effects.send_paxos(NodeId(2), RoleKind::Replica, fetch);
             effects.reply(origin, response_of_size(1));
         });

@@ -971,7 +971,7 @@ mod tests {
         let peer = Peer { address, outbox: outbox.clone(), up, is_used, _task: CancellationToken::new().drop_guard() };
         links.peers.borrow_mut().insert(NodeId(2), peer);
         links.set_group_count(groups.into());
-        let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None }));
+        let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None, bytes: 0 }));
         for group in (1..=groups).chain(1..=groups).map(GroupId) {
             let [from, to] = [1, 2].map(|node| Address { node: NodeId(node), group, role: RoleKind::Replica });
             links.send(from, to, &message);

@@ -41,7 +41,7 @@ fn greeter(sender: Sender<LinkEvent>) -> Arc<dyn RoleFactory> {
             Input::Link { node, up } => {
                 let _ = sender.send(LinkEvent::Link(node.0, up));
                 if up {
-                    let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42), mark: None });
+                    let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42), mark: None, bytes: 0 });
                     effects.send_paxos(node, RoleKind::Replica, greeting);
                 }
             }

@@ -595,7 +595,7 @@ fn group_0_is_a_group_and_not_the_node() {
 fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
     let node = pair();
     let mut peer = peer_of(&node);
-    let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None }));
+    let message = Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(0), mark: None, bytes: 0 }));
     for group in [9, 1] {
         let address = |node, role| Address { node: NodeId(node), group: GroupId(group), role };
         let mut out = Vec::new();

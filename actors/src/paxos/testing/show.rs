@@ -59,6 +59,8 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::HistoryRows(m) => format!("log {} from {} {}", m.log, m.first, m.pages.len()),
         PaxosMessage::FetchFile(m) => format!("{} at {}", file_name(m.file), m.offset),
         PaxosMessage::FilePiece(m) => format!("{} at {}", file_name(m.file), m.offset),
+        PaxosMessage::Flow(signal) => signal.kind().to_lowercase(),
+        PaxosMessage::FetchSnapshot(m) if m.bytes == 0 => format!("{} is still needed", m.slot),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
         PaxosMessage::SnapshotPiece(m) if m.piece.is_empty() => format!("{} is there", m.slot),
         PaxosMessage::SnapshotPiece(m) => format!("{} at {}", m.slot, m.offset),

@@ -22,6 +22,7 @@ use drachma_protocol::time::Time;
 use super::acceptor::Acceptor;
 use super::common::{Common, Context};
 use super::executor::Executor;
+use super::flow::Flow;
 use super::learner::Learner;
 use super::prefix;
 use super::snapshots::Snapshots;
@@ -97,9 +98,10 @@ impl Repair {
             self.set_missing(from, executor);
         }
         let leader = cx.common.leader_node().filter(|node| *node != cx.common.config.node);
-        let Some(other) = leader.or_else(|| self.sources(acceptor, executor, cx.common).first().copied()) else {
-            return;
-        };
+        let sources = self.sources(acceptor, executor, cx.common);
+        // The flow control has measured the link from the source of the previous part.
+        let previous = learner.last_source().filter(|node| sources.contains(node));
+        let Some(other) = previous.or(leader).or(sources.first().copied()) else { return };
         if lacks_state && snapshots.record_lost() {
             let detail = format!("the snapshot at {start} is lost: other replicas have what it held");
             cx.effects.notice(Event::Restore, detail);
@@ -220,8 +222,18 @@ impl Repair {
     }
 
     /// Handles another replica's copy of a chunk.
-    pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, effects: &mut Effects) {
-        self.rows.on_rows(node, rows, ledger, effects);
+    pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, cx: &mut Context<'_>) {
+        self.rows.on_rows(node, rows, ledger, cx);
+    }
+
+    /// Whether a chunk for a node waits for the disk.
+    pub(super) fn is_reading_for(&self, node: NodeId) -> bool {
+        self.rows.is_reading_for(node)
+    }
+
+    /// The flow of the requests for chunks.
+    pub(super) fn flow(&mut self) -> &mut Flow {
+        self.rows.flow()
     }
 
     /// Handles another replica's request for a chunk, and for a snapshot with which it can skip its hole.

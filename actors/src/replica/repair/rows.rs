@@ -24,11 +24,12 @@ use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::{Span, Time};
 
 use crate::replica::common::{Context, ReplicaConfig};
+use crate::replica::flow::{self, Flow};
 use crate::role::{Effect, Effects, Event};
 
-/// How long an attempt waits for a response, and the pause after it. Both double with each failure, [`DOUBLINGS`]
-/// times.
-const TIMEOUT: Span = Span::from_millis(200);
+/// The least silence after which an attempt continues without a replica.
+const PATIENCE: Span = Span::from_millis(200);
+/// The pause after a failed attempt. It doubles with each failure, [`DOUBLINGS`] times.
 const PAUSE: Span = Span::from_millis(100);
 const DOUBLINGS: u32 = 5;
 /// After this time, a replica that has yet to get the rows counts as having no copy.
@@ -45,6 +46,7 @@ pub(super) struct RowRepair {
     /// The damaged files, each named by its log and its content.
     open: BTreeMap<(HistoryLog, FileContent), FileAttempts>,
     attempt: Option<Attempt>,
+    flow: Flow,
     /// The replicas that have not responded last time. They are asked last.
     silent: BTreeSet<NodeId>,
     /// The least slot of a snapshot that must replace the state.
@@ -109,8 +111,8 @@ struct ChunkFetch {
     /// The replicas that have not missed a response yet.
     peers: Vec<NodeId>,
     responses: BTreeMap<ChunkRequest, CopyOutcome>,
-    /// The request in progress, and its timeout.
-    request: Option<(ChunkRequest, Time)>,
+    /// The request in progress.
+    request: Option<ChunkRequest>,
 }
 
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -139,23 +141,37 @@ impl RowRepair {
     /// Another state has replaced this one.
     pub(super) fn on_installed(&mut self) {
         self.attempt = None;
+        self.flow.cancel();
         self.skip = None;
         self.retry_now();
     }
 
+    pub(super) fn is_reading_for(&self, node: NodeId) -> bool {
+        self.lent.iter().any(|lent| lent.node == node)
+    }
+
+    pub(super) fn flow(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
     /// Handles another replica's copy of a chunk.
-    pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, effects: &mut Effects) {
+    pub(super) fn on_rows(&mut self, node: NodeId, rows: &HistoryRows, ledger: &Ledger, cx: &mut Context<'_>) {
         self.silent.remove(&node);
         let Some(Attempt { file: (log, _), stage: Stage::Fetching(fetch) }) = &mut self.attempt else { return };
         let is_asked = *log as u8 == rows.log && fetch.peers.contains(&node);
         let offered =
             is_asked.then(|| fetch.patch.offer(rows.first, &rows.pages, rows.collected_at <= ledger.applied()));
         let Some(outcome) = offered.flatten() else { return };
-        fetch.responses.insert(ChunkRequest { first: rows.first, node }, outcome);
+        let request = ChunkRequest { first: rows.first, node };
+        fetch.responses.insert(request, outcome);
+        if fetch.request == Some(request) {
+            self.flow.on_response(node, rows.pages.iter().map(Bytes::len).sum(), cx.common.now);
+        }
         if outcome == CopyOutcome::TooEarly && ledger.files().awaited_file().is_some() {
             self.skip = Some(self.skip.map_or(rows.collected_at, |slot| slot.min(rows.collected_at)));
         } else if outcome == CopyOutcome::Invalid {
-            effects.notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
+            cx.effects
+                .notice(Event::IgnoreMalformed, format!("{node}: other rows of {} at {}", log.name(), rows.first));
         }
     }
 
@@ -177,7 +193,8 @@ impl RowRepair {
     fn send_lent(&mut self, cx: &mut Context<'_>) {
         for LentChunk { node, rows, pages } in self.lent.extract_if(.., |lent| lent.pages.get().is_some()) {
             let pages = pages.get().and_then(|pages| pages.clone().ok()).unwrap_or_default();
-            cx.send(node, PaxosMessage::HistoryRows(HistoryRows { pages, ..rows }));
+            let bytes = pages.iter().map(Bytes::len).sum();
+            flow::send_response(node, PaxosMessage::HistoryRows(HistoryRows { pages, ..rows }), bytes, cx);
         }
     }
 
@@ -260,16 +277,18 @@ impl RowRepair {
         let now = cx.common.now;
         let open = fetch.patch.chunks_with_holes();
         let is_open = |request: &ChunkRequest| open.contains(&request.first) && !fetch.responses.contains_key(request);
-        match fetch.request.filter(|(request, _)| is_open(request)) {
-            Some((_, until)) if now < until => {
-                self.wake = Some(until);
+        match fetch.request.filter(is_open) {
+            Some(_) if self.flow.is_waiting() && !self.flow.is_silent(PATIENCE, now) => {
+                self.flow.probe(cx);
+                self.wake = self.flow.next_probe();
                 return true;
             }
-            Some((ChunkRequest { node, .. }, _)) => {
+            Some(ChunkRequest { node, .. }) => {
+                self.flow.give_up();
                 self.silent.insert(node);
                 fetch.peers.retain(|peer| *peer != node);
             }
-            None => {}
+            None => self.flow.cancel(),
         }
         let mut requests =
             open.iter().flat_map(|first| fetch.peers.iter().map(|node| ChunkRequest { first: *first, node: *node }));
@@ -278,9 +297,9 @@ impl RowRepair {
         let mark = cx.common.mark;
         let snapshot = self.skip;
         cx.send(node, PaxosMessage::FetchRows(FetchRows { log: log as u8, first, mark, snapshot }));
-        let until = now + self.open.get(&file).map_or(TIMEOUT, |progress| progress.doubled(TIMEOUT));
-        fetch.request = Some((request, until));
-        self.wake = Some(until);
+        fetch.request = Some(request);
+        self.flow.on_request(node, now);
+        self.wake = self.flow.next_probe();
         true
     }
 

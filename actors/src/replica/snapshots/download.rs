@@ -8,22 +8,27 @@
 //!
 //! A replica without history files first [copies](super::file_copier) those of a peer.
 
+use bytes::Bytes;
 use drachma_ledger::Ledger;
-use drachma_ledger::snapshot::file::{SnapshotError, SnapshotReader};
+use drachma_ledger::snapshot::file::{SnapshotError, SnapshotReader, split_chunk};
 use drachma_ledger::snapshot::{KnownRows, SnapshotDecodeError};
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::members::CopyProgress;
 use drachma_protocol::message::paxos::{FetchSnapshot, FilePiece, SnapshotPiece};
+use drachma_protocol::time::{Span, Time};
 
 use super::file_copier::{CopiedRows, FileCopier};
 use crate::replica::common::{Common, Context, run_tasks};
+use crate::replica::flow::{Flow, PROBE_INTERVAL};
 use crate::replica::learner::Learner;
 use crate::replica::space::WantedSpace;
-use crate::role::{Effects, Event};
+use crate::role::{Effect, Effects, Event};
 
-/// Maximum number of requests for a piece from the same replica.
+/// How often a request for a piece is repeated, if the source shows each time that no response is coming.
 const TRIES: u32 = 5;
+/// The least silence after which another source replaces that of a download, which then begins again.
+const PATIENCE: Span = Span::from_millis(600);
 
 /// The current download, and what remains of earlier ones.
 #[derive(Clone, Debug, Default)]
@@ -49,8 +54,8 @@ enum Stage {
     Idle,
     /// Fetches another replica's snapshot, piece by piece.
     Fetching(Box<SnapshotFetch>),
-    /// Writes the fetched snapshot. Repeating the last request makes the source keep the entries that follow.
-    Persisting { ledger: Box<Ledger>, last_request: FetchSnapshot },
+    /// Writes the fetched snapshot. Meanwhile the source is asked to keep the entries that follow.
+    Persisting { ledger: Box<Ledger>, keep: FetchSnapshot },
     /// The fetched snapshot is durable, or need not be. It replaces the state in the next turn.
     Ready(Box<Ledger>),
 }
@@ -60,6 +65,29 @@ struct SnapshotFetch {
     loader: SnapshotReader,
     version: u64,
     tries: u32,
+    // The chunks that have arrived and are not loaded yet: those of the snapshot's file, and those with rows of the
+    // history. The file's chunks wait while the rows that it links are fetched.
+    file_chunks: Bytes,
+    row_chunks: Bytes,
+}
+
+impl SnapshotFetch {
+    fn new(loader: SnapshotReader, version: u64) -> SnapshotFetch {
+        SnapshotFetch { loader, version, tries: 0, file_chunks: Bytes::new(), row_chunks: Bytes::new() }
+    }
+
+    /// The chunks of the kind that the loader needs next.
+    fn chunks(&mut self) -> &mut Bytes {
+        if self.loader.lacks_rows() { &mut self.row_chunks } else { &mut self.file_chunks }
+    }
+
+    fn has_next_chunk(&self) -> bool {
+        !if self.loader.lacks_rows() { &self.row_chunks } else { &self.file_chunks }.is_empty()
+    }
+
+    fn request(&self, bytes: u64) -> FetchSnapshot {
+        FetchSnapshot { slot: self.loader.slot(), offset: self.loader.offset(), version: self.version, bytes }
+    }
 }
 
 impl SnapshotDownload {
@@ -193,7 +221,14 @@ impl SnapshotDownload {
 
     /// Accepts another replica's offer of a snapshot, unless a download is past fetching. `own` is the state that
     /// it will replace.
-    pub(super) fn accept(&mut self, node: NodeId, offer: &SnapshotPiece, own: &Ledger, cx: &mut Context<'_>) {
+    pub(super) fn accept(
+        &mut self,
+        node: NodeId,
+        offer: &SnapshotPiece,
+        own: &Ledger,
+        learner: &mut Learner,
+        cx: &mut Context<'_>,
+    ) {
         let SnapshotPiece { slot, version, .. } = *offer;
         match &self.state {
             Stage::Fetching(fetching) if (fetching.loader.slot(), fetching.version) == (slot, version) => {
@@ -213,41 +248,59 @@ impl SnapshotDownload {
             let own = own.view().known_rows();
             loader.reuse_rows(fetched.filter(|rows| rows.len() > own.len()).unwrap_or(own));
         }
-        self.state = Stage::Fetching(Box::new(SnapshotFetch { loader, version, tries: 0 }));
+        self.state = Stage::Fetching(Box::new(SnapshotFetch::new(loader, version)));
+        learner.on_piece(node, 0, cx.common.now);
+        self.request_piece(learner, cx);
     }
 
-    /// Handles the next piece of the snapshot that is being fetched. Returns the state once it is complete.
-    pub(super) fn take_piece(
+    /// Keeps the next piece of the snapshot that is being fetched, for the following turns.
+    pub(super) fn on_piece(
         &mut self,
         node: NodeId,
         message: &SnapshotPiece,
         learner: &mut Learner,
         cx: &mut Context<'_>,
-    ) -> Option<Box<Ledger>> {
-        let Stage::Fetching(fetching) = &mut self.state else { return None };
-        let SnapshotFetch { loader, version, tries } = &mut **fetching;
-        if (loader.slot(), loader.offset(), *version) != (message.slot, message.offset, message.version) {
-            return None; // A duplicate.
+    ) {
+        let Stage::Fetching(fetching) = &mut self.state else { return };
+        let FetchSnapshot { slot, offset, version, .. } = fetching.request(0);
+        if (slot, offset, version) != (message.slot, message.offset, message.version) || fetching.has_next_chunk() {
+            return; // A duplicate.
         }
-        *tries = 0;
+        fetching.tries = 0;
+        *fetching.chunks() = message.piece.clone();
+        learner.on_piece(node, message.piece.len(), cx.common.now);
+        cx.effects.push(Effect::Continue);
+    }
+
+    /// The slot of the snapshot that is being fetched, if its next chunk has arrived.
+    pub(super) fn loading(&self) -> Option<Slot> {
+        let Stage::Fetching(fetching) = &self.state else { return None };
+        fetching.has_next_chunk().then(|| fetching.loader.slot())
+    }
+
+    /// Loads one chunk, so that a turn stays short, and requests the next piece after the last. Returns the state once
+    /// it is complete.
+    pub(super) fn load_chunk(&mut self, learner: &mut Learner, cx: &mut Context<'_>) -> Option<Box<Ledger>> {
         // The loader shares files with this replica's ledger, so a task that the ledger has finished may concern it,
         // too.
-        loader.collect_finished();
-        run_tasks(|| loader.next_task(), cx.effects);
-        if loader.flush_lags() {
-            return None; // The piece will be requested again.
+        self.collect_finished(cx.effects);
+        if self.flush_lags() {
+            return None;
         }
-
+        let Stage::Fetching(fetching) = &mut self.state else { return None };
+        let chunk = split_chunk(fetching.chunks());
+        let loader = &mut fetching.loader;
+        let slot = loader.slot();
         if loader.lacks_rows() {
-            cx.effects.trace(Event::SnapshotRows, || format!("{} at {}", message.slot, message.offset));
+            cx.effects.trace(Event::SnapshotRows, || format!("{slot} at {}", loader.offset()));
         }
-        match loader.push(&message.piece) {
+        match loader.push(&chunk) {
             Ok(None) => {
                 run_tasks(|| loader.next_task(), cx.effects);
-                if loader.flush_lags() {
-                    learner.postpone_retry(cx.common.now)
+                if fetching.has_next_chunk() {
+                    cx.effects.push(Effect::Continue);
                 } else {
-                    self.request_piece(learner, cx)
+                    self.request_piece(learner, cx);
                 }
                 None
             }
@@ -255,7 +308,7 @@ impl SnapshotDownload {
             Err(error) => {
                 let is_newer = matches!(error, SnapshotError::Snapshot(SnapshotDecodeError::NewerFormat(_)));
                 let event = if is_newer { Event::IgnoreNewer } else { Event::IgnoreSnapshot };
-                cx.effects.notice(event, format!("{} from {node}: {error}", message.slot));
+                cx.effects.notice(event, format!("{slot} from {}: {error}", learner.source().unwrap_or_default()));
                 self.interrupt();
                 let is_state_invalid = matches!(
                     error,
@@ -270,16 +323,24 @@ impl SnapshotDownload {
         }
     }
 
-    /// Keeps a complete state until the next turn or, if its snapshot is being written after the `last` piece, until
-    /// that is durable.
-    pub(super) fn finish(&mut self, ledger: Box<Ledger>, last: Option<&SnapshotPiece>) {
-        assert!(matches!(self.state, Stage::Fetching(_)), "the state was requested");
-        self.state = match last {
-            Some(&SnapshotPiece { slot, offset, version, .. }) => {
-                Stage::Persisting { ledger, last_request: FetchSnapshot { slot, offset, version } }
-            }
-            None => Stage::Ready(ledger),
-        };
+    /// Keeps a complete state until it is installed. If its snapshot `is_being_written`, that must be durable first.
+    pub(super) fn finish(&mut self, ledger: Box<Ledger>, is_being_written: bool) {
+        let Stage::Fetching(fetching) = &self.state else { panic!("the state was requested") };
+        let keep = fetching.request(0);
+        self.state = if is_being_written { Stage::Persisting { ledger, keep } } else { Stage::Ready(ledger) };
+    }
+
+    pub(super) fn copy_flow(&mut self) -> &mut Flow {
+        self.copier.flow()
+    }
+
+    pub(super) fn on_echo(&mut self, node: NodeId, probed_at: Time, cx: &mut Context<'_>) {
+        self.copier.on_echo(node, probed_at, cx);
+    }
+
+    /// The least silence after which another replica replaces the source of the catch-up.
+    pub(super) fn patience(&self) -> Span {
+        if self.is_idle() { PROBE_INTERVAL } else { PATIENCE }
     }
 
     pub(super) fn on_file_piece(&mut self, node: NodeId, piece: FilePiece, common: &Common) {
@@ -296,47 +357,50 @@ impl SnapshotDownload {
     }
 
     /// Requests the next piece of the snapshot that is being fetched.
-    pub(super) fn request_piece(&self, learner: &mut Learner, cx: &mut Context<'_>) {
+    fn request_piece(&self, learner: &mut Learner, cx: &mut Context<'_>) {
         let Stage::Fetching(fetching) = &self.state else { return };
-        let fetch =
-            FetchSnapshot { slot: fetching.loader.slot(), offset: fetching.loader.offset(), version: fetching.version };
-        learner.request(PaxosMessage::FetchSnapshot(fetch), cx);
+        learner.request(|bytes| PaxosMessage::FetchSnapshot(fetching.request(bytes)), cx);
     }
 
-    /// Repeats a request while catching up. Returns whether the replica waits for a snapshot.
+    /// Asks the source to keep its snapshot, and the entries that follow.
+    pub(super) fn keep_source_snapshot(&self, learner: &Learner, cx: &mut Context<'_>) {
+        let keep = match &self.state {
+            Stage::Fetching(fetching) => fetching.request(0),
+            Stage::Persisting { keep, .. } => keep.clone(),
+            Stage::Idle | Stage::Ready(_) => return,
+        };
+        if let Some(source) = learner.source() {
+            cx.send(source, PaxosMessage::FetchSnapshot(keep));
+        }
+    }
+
+    /// Repeats the request for a piece, if one is missing. Returns whether the replica waits for a snapshot.
     pub(super) fn retry(&mut self, learner: &mut Learner, cx: &mut Context<'_>) -> bool {
         match &mut self.state {
-            Stage::Idle if self.copier.is_active() => learner.postpone_retry(cx.common.now),
-            Stage::Idle => return false,
-            Stage::Persisting { last_request, .. } => {
-                learner.request(PaxosMessage::FetchSnapshot(last_request.clone()), cx)
-            }
-            Stage::Ready(_) => learner.postpone_retry(cx.common.now),
-            Stage::Fetching(fetching) => {
-                // While flushing has to catch up first, the request only keeps the snapshot from being deleted, so it
-                // does not count.
-                fetching.tries += u32::from(!fetching.loader.flush_lags());
+            Stage::Idle if !self.copier.is_active() => return false,
+            Stage::Fetching(fetching) if !fetching.has_next_chunk() => {
+                fetching.tries += 1;
                 if fetching.tries > TRIES {
                     self.interrupt();
                     return false;
                 }
+                self.request_piece(learner, cx);
             }
+            _ => learner.pause(cx.common.now),
         }
-        self.request_piece(learner, cx);
         true
     }
 
     /// Handles a finished storage task, which may belong to a fetched state.
-    pub(super) fn on_task_done(&mut self, learner: &mut Learner, cx: &mut Context<'_>) {
-        let was_behind = self.flush_lags();
-        self.collect_finished(cx.effects);
-        if was_behind && !self.flush_lags() {
-            self.request_piece(learner, cx);
+    pub(super) fn on_task_done(&mut self, effects: &mut Effects) {
+        self.collect_finished(effects);
+        if self.loading().is_some() && !self.flush_lags() {
+            effects.push(Effect::Continue);
         }
     }
 
     /// Frees the flushed rows of a fetched state. While it is still being fetched, also starts further flushing, for
-    /// which the next piece may have to wait.
+    /// which the next chunk may have to wait.
     fn collect_finished(&mut self, effects: &mut Effects) {
         match &mut self.state {
             Stage::Idle => {}
@@ -348,7 +412,7 @@ impl SnapshotDownload {
         }
     }
 
-    /// Whether the next piece has to wait for flushing.
+    /// Whether the next chunk has to wait for flushing.
     fn flush_lags(&self) -> bool {
         matches!(&self.state, Stage::Fetching(fetching) if fetching.loader.flush_lags())
     }
@@ -362,12 +426,11 @@ mod tests {
     use drachma_protocol::message::address::{Address, RoleKind};
     use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
     use drachma_protocol::model::{Grant, Transfer};
-    use drachma_protocol::time::{Date, LogTime, Span};
+    use drachma_protocol::time::{Date, LogTime};
     use drachma_protocol::wire::codec::to_vec;
 
     use super::*;
     use crate::paxos::testing::{genesis, lone_replica};
-    use crate::role::Effect;
 
     /// The snapshot of a group with this many posted transfers, in pieces.
     fn snapshot_of(transfers: u128) -> (Slot, Vec<Vec<u8>>) {
@@ -412,7 +475,7 @@ mod tests {
             let piece = pieces.next().expect("more rows wait than may wait to be flushed");
             assert!(loader.push(piece).unwrap().is_none());
         }
-        let state = Stage::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
+        let state = Stage::Fetching(Box::new(SnapshotFetch::new(loader, 0)));
         let mut download = SnapshotDownload { state, ..SnapshotDownload::default() };
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         download.collect_finished(&mut effects);
@@ -441,7 +504,7 @@ mod tests {
         let written = files.file_bytes();
         let in_memory = files.rows_in_memory();
         assert!(written > 0 && in_memory > 0);
-        let state = Stage::Fetching(Box::new(SnapshotFetch { loader, version: 0, tries: 0 }));
+        let state = Stage::Fetching(Box::new(SnapshotFetch::new(loader, 0)));
         let fetching = SnapshotDownload { state, ..SnapshotDownload::default() };
         let mut abandoned = fetching.clone();
         abandoned.interrupt();

@@ -34,14 +34,13 @@ use drachma_protocol::time::{Span, Time};
 
 use super::file_lender::PIECE_LIMIT;
 use crate::replica::common::{Common, Context};
+use crate::replica::flow::{Flow, PROBE_INTERVAL, TARGET_DELAY};
 use crate::replica::space::WantedSpace;
 use crate::role::{Effect, Event};
 
-/// The least and the greatest number of requests in flight. The greatest fills half of a link's buffer.
-const MIN_WINDOW: usize = 2;
-const MAX_WINDOW: usize = 8;
-/// Slower responses shrink the window, because heartbeats wait behind the pieces.
-const TARGET_DELAY: Span = Span::from_millis(100);
+/// Maximum number of pieces that are requested together. To the [flow control](crate::replica::flow) they are one
+/// response.
+const BATCH_PIECES: usize = 16;
 /// Maximum number of pieces that are requested or wait for the next write. As many again may be being written.
 const BUFFERED_PIECES: usize = 32;
 /// A round of at most this many full pieces is the last.
@@ -63,9 +62,9 @@ fn piece_bytes(common: &Common) -> u64 {
     (common.config.parts as u64 * 2048).min(PIECE_LIMIT)
 }
 
-/// The time after which a request is repeated. The smallest window needs less on a link of 4 Mbit/s.
-fn timeout(common: &Common) -> Span {
-    Span(TARGET_DELAY.0 + 2 * MIN_WINDOW as u64 * piece_bytes(common))
+/// The time that a source gets to replace a damaged file or list, before the next round. Larger pieces mean larger files.
+fn repair_pause(common: &Common) -> Span {
+    Span(TARGET_DELAY.0 + 4 * piece_bytes(common))
 }
 
 /// The copy in progress, and what earlier ones have left.
@@ -79,6 +78,7 @@ pub(super) struct FileCopier {
     avoided: Option<NodeId>,
     failures: u8,
     finished: Option<FinishedCopy>,
+    flow: Flow,
 }
 
 /// Whether the disk has copied files.
@@ -149,7 +149,7 @@ enum Stage {
     Starting,
     /// The result of the task decides the next stage.
     Waiting,
-    /// Fetches the list, and has its first bytes. The next request is `due` at that time.
+    /// Fetches the list, and has its first bytes. The next request is `due` at that time, unless it is in flight.
     Listing {
         list: Vec<u8>,
         due: Time,
@@ -173,9 +173,9 @@ struct Round {
     /// The files with pieces to request, and the next offset in the first one.
     queue: VecDeque<MissingFile>,
     offset: u64,
-    window: usize,
-    /// The requests in flight, by file and offset.
-    requests: BTreeMap<(u64, u64), Request>,
+    /// The requests in flight, by file and offset, and the bytes that have arrived of their batch.
+    requests: BTreeMap<(u64, u64), FetchFile>,
+    received: usize,
     arriving: BTreeMap<u64, ArrivingFile>,
 }
 
@@ -183,12 +183,6 @@ struct Round {
 struct MissingFile {
     name: CopyName,
     size: u64,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Request {
-    fetch: FetchFile,
-    sent_at: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -264,11 +258,12 @@ impl FileCopier {
     /// Interrupts the copy. Its complete files stay.
     pub(super) fn interrupt(&mut self) {
         self.copy = None;
+        self.flow.cancel();
     }
 
     /// Ends the copy and deletes its files, except for those that a ledger or a snapshot uses.
     pub(super) fn discard(&mut self) {
-        self.copy = None;
+        self.interrupt();
         self.finished = None;
         if self.leftovers == Leftovers::Possible {
             self.leftovers = Leftovers::Unwanted;
@@ -296,14 +291,33 @@ impl FileCopier {
             (Stage::Listing { list, due }, None) if piece.offset == list.len() as u64 => {
                 list.extend_from_slice(&piece.bytes);
                 *due = common.now;
+                self.flow.on_response(node, piece.bytes.len(), common.now);
                 if piece.bytes.len() as u64 != piece_bytes(common) || list.len() > LIST_LIMIT {
                     copy.stage = Stage::Listed(std::mem::take(list).into());
                 } else if copy.rejections.is_empty() {
                     copy.advanced_at = common.now;
                 }
             }
-            (Stage::Copying(round), Some(number)) => round.on_piece(number, piece, common.now),
+            (Stage::Copying(round), Some(number)) => {
+                round.on_piece(number, piece);
+                if round.requests.is_empty() {
+                    self.flow.on_response(node, round.received, common.now);
+                }
+            }
             _ => {}
+        }
+    }
+
+    pub(super) fn flow(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
+    /// Repeats the requests in flight if the echo of a probe shows that they are lost.
+    pub(super) fn on_echo(&mut self, node: NodeId, probed_at: Time, cx: &mut Context<'_>) {
+        if self.flow.on_echo(node, probed_at, cx.common.now)
+            && let Some(copy) = &mut self.copy
+        {
+            copy.request(&mut self.flow, cx);
         }
     }
 
@@ -332,7 +346,7 @@ impl FileCopier {
             }
         }
         let copy = self.copy.as_mut()?;
-        copy.request(cx);
+        copy.request(&mut self.flow, cx);
         copy.report(cx);
         None
     }
@@ -365,7 +379,7 @@ impl FileCopier {
                 copy.advanced_at = now;
                 copy.stage = Stage::listing_from(now);
             }
-            Ok(TaskOutput::InvalidList) => copy.stage = Stage::listing_from(now + timeout(cx.common)),
+            Ok(TaskOutput::InvalidList) => copy.stage = Stage::listing_from(now + repair_pause(cx.common)),
             Ok(TaskOutput::Planned { list, kept, missing }) => {
                 self.avoided = None;
                 copy.begin_round(list.clone(), *kept, missing.clone(), now);
@@ -378,7 +392,8 @@ impl FileCopier {
             Ok(TaskOutput::Opened { slot, rows }) => {
                 let source = copy.source;
                 cx.effects.notice(Event::FilesCopied, format!("{} files from {source}", copy.copied.files));
-                self.finished = Some(FinishedCopy { source, patience: copy.patience(cx.common), waits_since: None });
+                self.finished =
+                    Some(FinishedCopy { source, patience: copy.patience(&self.flow, cx.common), waits_since: None });
                 self.copy = None;
                 return Some(CopiedRows { source, slot: *slot, rows: KnownRows::clone(rows) });
             }
@@ -390,9 +405,10 @@ impl FileCopier {
     fn check_patience(&mut self, cx: &mut Context<'_>) {
         let Some(copy) = &self.copy else { return };
         let awaits_source = matches!(copy.stage, Stage::Listing { .. } | Stage::Copying(_));
-        if !awaits_source || cx.common.now.since(copy.advanced_at) < copy.patience(cx.common) {
+        if !awaits_source || cx.common.now.since(copy.advanced_at) < copy.patience(&self.flow, cx.common) {
             return;
         }
+        self.flow.give_up();
         let is_damaged = copy.rejections.values().any(|count| *count >= FILE_ATTEMPTS);
         let why = if is_damaged { "it has not repaired its damaged files" } else { "it does not respond" };
         cx.effects.notice(Event::CopyInterrupted, format!("from {}: {why}", copy.source));
@@ -415,11 +431,11 @@ impl FileCopier {
 
 impl FileCopy {
     /// How long to wait for the source: about as long as a slow copy of the same files from another would take.
-    fn patience(&self, common: &Common) -> Span {
+    fn patience(&self, flow: &Flow, common: &Common) -> Span {
         const BYTES_PER_MICROSECOND: u64 = 16;
         const MICROSECONDS_PER_FILE: u64 = 2_000;
         let copying = self.copied.bytes / BYTES_PER_MICROSECOND + self.copied.files * MICROSECONDS_PER_FILE;
-        Span(12 * timeout(common).0 + copying).min(PATIENCE_LIMIT)
+        Span(12 * flow.timeout(PROBE_INTERVAL).max(repair_pause(common)).0 + copying).min(PATIENCE_LIMIT)
     }
 
     fn begin_round(&mut self, list: Arc<LentList>, kept: FileTotals, mut queue: VecDeque<MissingFile>, now: Time) {
@@ -436,7 +452,7 @@ impl FileCopy {
         queue.retain(|file| earlier.get(&file.name.number) < Some(&FILE_ATTEMPTS));
         let requests = BTreeMap::new();
         let arriving = BTreeMap::new();
-        let round = Round { list, bytes, queue, offset: 0, window: MAX_WINDOW / 2, requests, arriving };
+        let round = Round { list, bytes, queue, offset: 0, requests, received: 0, arriving };
         self.stage = Stage::Copying(Box::new(round));
     }
 
@@ -482,26 +498,30 @@ impl FileCopy {
     /// Ends a round that had to copy this many bytes. Returns when the next one begins, unless it was the last.
     fn end_round(&mut self, bytes: u64, cx: &mut Context<'_>) -> Option<Time> {
         if self.copied.bytes < self.total_bytes {
-            for number in self.rejections.keys().take(MAX_WINDOW) {
+            for number in self.rejections.keys().take(BATCH_PIECES / 2) {
                 let fetch = FetchFile { file: Some(*number), offset: 0, length: 0, is_suspect: true };
                 cx.send(self.source, PaxosMessage::FetchFile(fetch));
             }
-            return Some(cx.common.now + timeout(cx.common));
+            return Some(cx.common.now + repair_pause(cx.common));
         }
         // Each round must halve the work, or a busy source could keep the copy going forever.
         let is_shrinking = bytes <= std::mem::replace(&mut self.previous_round, bytes) / 2;
         (is_shrinking && bytes > SHORT_ROUND_PIECES * piece_bytes(cx.common)).then_some(cx.common.now)
     }
 
-    fn request(&mut self, cx: &mut Context<'_>) {
+    /// Sends the next requests, or those that were lost, unless a response may still come.
+    fn request(&mut self, flow: &mut Flow, cx: &mut Context<'_>) {
+        if flow.is_waiting() {
+            return flow.probe(cx);
+        }
         match &mut self.stage {
             Stage::Listing { list, due } if *due <= cx.common.now => {
-                *due = cx.common.now + timeout(cx.common);
+                flow.on_request(self.source, cx.common.now);
                 let length = piece_bytes(cx.common);
                 let fetch = FetchFile { file: None, offset: list.len() as u64, length, is_suspect: false };
                 cx.send(self.source, PaxosMessage::FetchFile(fetch));
             }
-            Stage::Copying(round) => round.request(self.source, cx),
+            Stage::Copying(round) => round.request(self.source, flow, cx),
             _ => {}
         }
     }
@@ -526,25 +546,31 @@ impl Round {
         self.arriving.values().map(|file| file.pieces.len()).sum()
     }
 
-    /// Repeats the requests that have timed out, and fills the window.
-    fn request(&mut self, source: NodeId, cx: &mut Context<'_>) {
-        let now = cx.common.now;
-        for request in self.requests.values_mut() {
-            if now.since(request.sent_at) >= timeout(cx.common) {
-                request.sent_at = now;
-                self.window = MIN_WINDOW;
-                cx.send(source, PaxosMessage::FetchFile(request.fetch));
-            }
+    /// Sends the requests that were lost, or else the next batch.
+    fn request(&mut self, source: NodeId, flow: &mut Flow, cx: &mut Context<'_>) {
+        if self.requests.is_empty() {
+            self.plan_batch(flow.budget(source), cx.common);
         }
-        let limit = self.window.min(BUFFERED_PIECES.saturating_sub(self.buffered()));
-        while self.requests.len() < limit
+        self.received = 0;
+        for fetch in self.requests.values() {
+            cx.send(source, PaxosMessage::FetchFile(*fetch));
+        }
+        if !self.requests.is_empty() {
+            flow.on_request(source, cx.common.now);
+        }
+    }
+
+    fn plan_batch(&mut self, mut budget: u64, common: &Common) {
+        let limit = BATCH_PIECES.min(BUFFERED_PIECES.saturating_sub(self.buffered()));
+        while budget > 0
+            && self.requests.len() < limit
             && let Some(MissingFile { name, size }) = self.queue.front().copied()
         {
-            let length = piece_bytes(cx.common).min(size - self.offset);
+            let length = piece_bytes(common).min(budget).min(size - self.offset);
             let fetch = FetchFile { file: Some(name.number), offset: self.offset, length, is_suspect: false };
             self.arriving.entry(name.number).or_insert(ArrivingFile { name, size, received: 0, pieces: Vec::new() });
-            self.requests.insert((name.number, self.offset), Request { fetch, sent_at: now });
-            cx.send(source, PaxosMessage::FetchFile(fetch));
+            self.requests.insert((name.number, self.offset), fetch);
+            budget -= length;
             self.offset += length;
             if self.offset == size {
                 self.next_file();
@@ -557,11 +583,10 @@ impl Round {
         self.offset = 0;
     }
 
-    fn on_piece(&mut self, number: u64, piece: FilePiece, now: Time) {
+    fn on_piece(&mut self, number: u64, piece: FilePiece) {
         let Some(request) = self.requests.remove(&(number, piece.offset)) else { return };
-        let window = if now.since(request.sent_at) < TARGET_DELAY { self.window + 1 } else { self.window - 1 };
-        self.window = window.clamp(MIN_WINDOW, MAX_WINDOW);
-        if piece.bytes.len() as u64 != request.fetch.length {
+        self.received += piece.bytes.len();
+        if piece.bytes.len() as u64 != request.length {
             // The source no longer has the file. The next list names its replacement.
             self.arriving.remove(&number);
             self.requests.retain(|(file, _), _| *file != number);
@@ -569,7 +594,7 @@ impl Round {
                 self.next_file();
             }
         } else if let Some(file) = self.arriving.get_mut(&number) {
-            file.received += request.fetch.length;
+            file.received += request.length;
             file.pieces.push((piece.offset, piece.bytes));
         }
     }

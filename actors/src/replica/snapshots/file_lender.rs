@@ -16,6 +16,7 @@ use drachma_protocol::message::paxos::{FetchFile, FilePiece};
 use drachma_protocol::time::{Span, Time};
 
 use crate::replica::common::Context;
+use crate::replica::flow;
 use crate::role::{Effect, Effects};
 
 /// Maximum size of a piece in bytes.
@@ -90,12 +91,18 @@ impl FileLender {
         cx.effects.push(Effect::RunTask(task));
     }
 
+    pub(super) fn is_reading_for(&self, node: NodeId) -> bool {
+        self.reads.iter().any(|read| read.node == node)
+    }
+
     /// Sends the pieces that have been read. Returns the numbers of the files that were found damaged.
     pub(super) fn on_task_done(&mut self, cx: &mut Context<'_>) -> Vec<u64> {
         let mut damaged = Vec::new();
         for PendingRead { node, outcome, .. } in self.reads.extract_if(.., |read| read.outcome.get().is_some()) {
             match outcome.get() {
-                Some(Ok(ReadOutcome::Piece(piece))) => cx.send(node, PaxosMessage::FilePiece(piece.clone())),
+                Some(Ok(ReadOutcome::Piece(piece))) => {
+                    flow::send_response(node, PaxosMessage::FilePiece(piece.clone()), piece.bytes.len(), cx);
+                }
                 Some(Ok(ReadOutcome::Damaged(number))) => damaged.push(*number),
                 _ => {}
             }

@@ -36,11 +36,12 @@ use drachma_protocol::message::moves::MoveOutput;
 use drachma_protocol::message::operator::HistoryStatus;
 use drachma_protocol::message::paxos::{FetchFile, FetchSnapshot, FilePiece, SnapshotPiece};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Date, Time};
+use drachma_protocol::time::{Date, Span, Time};
 
 use super::acceptor::Acceptor;
 use super::common::{Common, Context};
 use super::executor::Executor;
+use super::flow::Flow;
 use super::learner::Learner;
 use download::SnapshotDownload;
 use file_lender::{FileLender, release};
@@ -282,9 +283,9 @@ impl Snapshots {
 
     /// Handles a finished storage task, which may belong to a download or a loan. Returns the numbers of the lent files
     /// that were found damaged.
-    pub(super) fn on_task_done(&mut self, learner: &mut Learner, ledger: &Ledger, cx: &mut Context<'_>) -> Vec<u64> {
+    pub(super) fn on_task_done(&mut self, ledger: &Ledger, cx: &mut Context<'_>) -> Vec<u64> {
         self.schedule.on_task_done(ledger);
-        self.download.on_task_done(learner, cx);
+        self.download.on_task_done(cx.effects);
         self.lender.on_task_done(cx)
     }
 
@@ -338,12 +339,17 @@ impl Snapshots {
         }
     }
 
+    /// Whether a response to a node waits for the disk.
+    pub(super) fn is_reading_for(&self, node: NodeId) -> bool {
+        self.sender.is_reading_for(node) || self.lender.is_reading_for(node)
+    }
+
     /// Another replica requests the entries from `from` on, which are on the disk.
     pub(super) fn on_log_read(&mut self, node: NodeId, from: Slot, now: Time) {
         self.sender.on_log_read(node, from, now);
     }
 
-    /// Handles a piece that was read for another replica; `None` if it is unreadable.
+    /// Handles a chunk that was read for another replica; `None` if it is unreadable.
     pub(super) fn on_read(
         &mut self,
         slot: Slot,
@@ -413,26 +419,36 @@ impl Snapshots {
         // An offer that arrives while the replica writes its own snapshot is requested again later.
         let may_begin = message.piece.is_empty() && self.taking.is_none();
         if may_begin && self.download.copies_first(node, message, own, cx.common) {
+            learner.on_piece(node, 0, cx.common.now);
             return self.advance_copy(acceptor, learner, executor, cx);
         }
         if !self.download.request_space(message, own, cx.common) {
             return;
         }
         if may_begin {
-            self.download.accept(node, message, own, cx);
-            return self.download.request_piece(learner, cx);
+            self.download.accept(node, message, own, learner, cx);
+        } else {
+            self.download.on_piece(node, message, learner, cx);
         }
-        let Some(mut ledger) = self.download.take_piece(node, message, learner, cx) else { return };
+    }
+
+    /// The slot of the snapshot that is being fetched, if its next chunk has arrived.
+    pub(super) fn loading(&self) -> Option<Slot> {
+        self.download.loading()
+    }
+
+    /// Loads that chunk. After the last one, has the snapshot written.
+    pub(super) fn load_chunk(&mut self, acceptor: &Acceptor, learner: &mut Learner, cx: &mut Context<'_>) {
+        let Some(mut ledger) = self.download.load_chunk(learner, cx) else { return };
         self.download.forget_rows();
         if ledger.applied() < acceptor.disk_start() {
             // It only leads up to the local log, and no restart will begin with it, so it need not be durable.
-            self.download.finish(ledger, None);
-            return cx.effects.push(Effect::Continue);
+            return self.download.finish(ledger, false);
         }
         let snapshot = ledger.snapshot();
         self.next = SnapshotInfo::new(&ledger, snapshot.lendable_files());
         cx.effects.push(Effect::Snapshot(snapshot));
-        self.download.finish(ledger, Some(message));
+        self.download.finish(ledger, true);
     }
 
     pub(super) fn on_file_piece(
@@ -457,6 +473,25 @@ impl Snapshots {
         cx: &mut Context<'_>,
     ) {
         self.download.advance_copy(executor.first_wanted(acceptor), executor.ledger(), learner, cx);
+    }
+
+    /// The flow of the requests for history files.
+    pub(super) fn copy_flow(&mut self) -> &mut Flow {
+        self.download.copy_flow()
+    }
+
+    pub(super) fn on_echo(&mut self, node: NodeId, probed_at: Time, cx: &mut Context<'_>) {
+        self.download.on_echo(node, probed_at, cx);
+    }
+
+    /// The least silence after which another replica replaces the source of the catch-up.
+    pub(super) fn patience(&self) -> Span {
+        self.download.patience()
+    }
+
+    /// Asks the source of a download to keep its snapshot, and the entries that follow.
+    pub(super) fn keep_source_snapshot(&self, learner: &Learner, cx: &mut Context<'_>) {
+        self.download.keep_source_snapshot(learner, cx);
     }
 
     /// Repeats the last request. Returns whether the replica waits for a snapshot.

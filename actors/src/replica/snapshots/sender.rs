@@ -1,22 +1,26 @@
 //! Sends the replica's snapshot to replicas that request entries from before it.
 //!
-//! The replica offers it, and the other one requests it piece by piece, each with a checksum, and repeats requests for
-//! lost pieces. Meanwhile no newer snapshot replaces this one, unless it turns out to be damaged; the state itself is
-//! in memory. A replica that keeps starting over loses that privilege, because repairs and the deletion of the node's
-//! log wait for the next snapshot.
+//! The replica offers it, and the other one requests it piece by piece, and repeats requests for lost pieces. A piece
+//! has as many chunks as suit the link, each with a checksum. Meanwhile no newer snapshot replaces this one, unless it
+//! turns out to be damaged; the state itself is in memory. A replica that keeps starting over loses that privilege,
+//! because repairs and the deletion of the node's log wait for the next snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use drachma_ledger::collections::table::PARTS;
+use drachma_ledger::snapshot::file::next_offset;
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::paxos::{FetchSnapshot, SnapshotPiece};
 use drachma_protocol::time::{Span, Time};
 
 use crate::replica::common::{Common, Context};
+use crate::replica::flow::{self, MAX_BYTES, TARGET_DELAY};
 use crate::role::{Effect, Event};
 
-/// A snapshot that was requested this recently is not replaced, unless the log gets very long.
+/// A snapshot that was requested this recently is not replaced, unless the log gets very long. A replica
+/// that waits for a piece renews its request ten times as often, however slow its link is.
 const PIN_PERIOD: Span = Span::from_millis(1_000);
 /// For this long after such a request, only the log's size makes a snapshot due. The other replica has yet to load the
 /// state, and would otherwise find the entries after it deleted, again and again.
@@ -25,6 +29,11 @@ const CATCH_UP_PERIOD: Span = Span::from_millis(60_000);
 const PIN_LIMIT: u8 = 16;
 /// Maximum number of requests for pieces that wait for the disk.
 const READ_LIMIT: usize = 16;
+
+/// The size at which a piece ends. Tests with small tables have small snapshots, which should still have several pieces.
+fn piece_limit(common: &Common) -> u64 {
+    MAX_BYTES * common.config.parts.min(PARTS) as u64 / PARTS as u64
+}
 
 /// Other replicas' requests for the snapshot.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +55,10 @@ pub(super) struct SnapshotSender {
 #[derive(Clone, Debug)]
 struct PieceRead {
     node: NodeId,
-    version: u64,
+    request: FetchSnapshot,
+    began_at: Time,
+    // The chunks that have been read for it.
+    chunks: Vec<u8>,
 }
 
 impl SnapshotSender {
@@ -122,21 +134,45 @@ impl SnapshotSender {
             return;
         }
         self.on_request(node, fetch.offset, cx.common.now);
-        if self.reads.len() < READ_LIMIT {
-            self.reads.push_back(PieceRead { node, version: fetch.version });
+        if fetch.bytes > 0 && self.reads.len() < READ_LIMIT && !self.is_reading_for(node) {
+            self.reads.push_back(PieceRead {
+                node,
+                request: fetch.clone(),
+                began_at: cx.common.now,
+                chunks: Vec::new(),
+            });
             cx.effects.push(Effect::ReadSnapshot { slot: fetch.slot, offset: fetch.offset });
         }
     }
 
-    /// Sends a piece that was read from the disk to the replica that requested it. Returns false if it was unreadable.
-    pub(super) fn on_read(&mut self, slot: Slot, offset: u64, piece: Option<Bytes>, cx: &mut Context<'_>) -> bool {
-        let PieceRead { node, version } = self.reads.pop_front().expect("the shell only returns requested pieces");
-        let Some(piece) = piece else {
+    pub(super) fn is_reading_for(&self, node: NodeId) -> bool {
+        self.reads.iter().any(|read| read.node == node)
+    }
+
+    /// Adds a chunk that was read from the disk to its piece, and reads the next or sends the piece. Returns false if
+    /// the requested chunk was unreadable. A later one only ends the piece, because it need not exist.
+    pub(super) fn on_read(&mut self, slot: Slot, offset: u64, chunk: Option<Bytes>, cx: &mut Context<'_>) -> bool {
+        let mut read = self.reads.pop_front().expect("the shell only returns requested pieces");
+        let node = read.node;
+        let FetchSnapshot { version, bytes, .. } = read.request;
+        if let Some(chunk) = chunk {
+            read.chunks.extend_from_slice(&chunk);
+            let is_replaced = self.is_rewriting || version != self.version(cx.common);
+            let is_enough = read.chunks.len() as u64 >= bytes.min(piece_limit(cx.common))
+                || cx.common.now.since(read.began_at) >= TARGET_DELAY;
+            if let Some(offset) = next_offset(offset, &chunk).filter(|_| !is_replaced && !is_enough) {
+                self.reads.push_back(read);
+                cx.effects.push(Effect::ReadSnapshot { slot, offset });
+                return true;
+            }
+        } else if read.chunks.is_empty() {
             cx.effects.notice(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
             return false;
-        };
-        let piece = SnapshotPiece { slot, offset, piece, size: 0, version, has_files: false };
-        cx.send(node, PaxosMessage::SnapshotPiece(piece));
+        }
+        let length = read.chunks.len();
+        let offset = read.request.offset;
+        let piece = SnapshotPiece { slot, offset, piece: read.chunks.into(), size: 0, version, has_files: false };
+        flow::send_response(node, PaxosMessage::SnapshotPiece(piece), length, cx);
         true
     }
 

@@ -135,7 +135,7 @@ fn run(swarm: &Swarm, fakes: &Fakes, seed: u64) -> (RunOutcome, Vec<String>) {
 }
 
 fn ping(to: NodeId, count: u64, effects: &mut Effects) {
-    let message = PaxosMessage::FetchChosen(FetchChosen { from: Slot(count), mark: None });
+    let message = PaxosMessage::FetchChosen(FetchChosen { from: Slot(count), mark: None, bytes: 0 });
     effects.send_paxos(to, RoleKind::Replica, message);
 }
 
