@@ -95,25 +95,6 @@ pub fn measure_one(simulation: &Simulation<'_>, delays: Delays, seed: u64, loss:
     World::new(&swarm, role_factory.as_ref(), Checkers::none(), &mut rng, 0).measure(GroupId(1), loss, at)
 }
 
-/// Checks that a group replaces its leader, however slow its network and its disks are.
-///
-/// # Panics
-/// If a failover takes longer than ten round trips and ten syncs, besides the time to detect it.
-pub fn check_slow_failovers() {
-    const DETECTION: u64 = 1_000_000;
-    for (round_trip, sync) in [(0, 150), (0, 1000), (300, 2), (900, 2), (500, 500)] {
-        let delays = Delays { round_trip: Span::from_millis(round_trip), sync: Span::from_millis(sync) };
-        for (seed, loss) in [LeaderLoss::Noticed, LeaderLoss::Silent].into_iter().enumerate() {
-            let length = measure_one(&crate::roles::REAL, delays, seed as u64, loss);
-            let bound = DETECTION + 10 * (delays.round_trip.0 + delays.sync.0);
-            assert!(
-                length.is_some_and(|length| length <= bound),
-                "with a round trip of {round_trip} ms and syncs of {sync} ms, a failover took {length:?} µs (seed {seed})"
-            );
-        }
-    }
-}
-
 fn local_network(rng: &mut Rng) -> Swarm {
     // The shape is drawn after the rest, as everywhere.
     let drawn = Swarm::draw(rng);
@@ -186,7 +167,18 @@ mod tests {
 
     #[test]
     fn a_group_replaces_its_leader_despite_long_links_and_slow_disks() {
-        check_slow_failovers();
+        const DETECTION: u64 = 1_000_000;
+        for (round_trip, sync) in [(0, 150), (0, 1000), (300, 2), (900, 2), (500, 500)] {
+            let delays = Delays { round_trip: Span::from_millis(round_trip), sync: Span::from_millis(sync) };
+            for (seed, loss) in [LeaderLoss::Noticed, LeaderLoss::Silent].into_iter().enumerate() {
+                let length = measure_one(&REAL, delays, seed as u64, loss);
+                let bound = DETECTION + 10 * (delays.round_trip.0 + delays.sync.0);
+                assert!(
+                    length.is_some_and(|length| length <= bound),
+                    "with a round trip of {round_trip} ms and syncs of {sync} ms, a failover took {length:?} µs (seed {seed})"
+                );
+            }
+        }
     }
 
     #[test]

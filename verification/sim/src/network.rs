@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_actors::role::BACKLOG_INTERVAL;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::rng::Rng;
 
@@ -126,6 +127,17 @@ pub struct Delivery {
     pub second: Option<Arrival>,
     /// It is delayed by more than a whole transaction.
     pub straggles: bool,
+    /// When the receiver notices that bytes keep arriving on a narrow link, while this frame takes its turn.
+    pub backlogs: Vec<BacklogReport>,
+}
+
+/// Bytes have been arriving without a pause. Times are in microseconds.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct BacklogReport {
+    pub at: u64,
+    /// For how long they have been arriving.
+    pub age: u64,
+    pub connection: u32,
 }
 
 #[derive(Debug, Default)]
@@ -139,6 +151,8 @@ struct LinkState {
     bandwidth: Option<u64>,
     // When the last byte that waits for the bandwidth will have left.
     busy_until: u64,
+    // Since when bytes have been leaving without a pause.
+    busy_since: u64,
     // The last arrival, if order is preserved.
     last: u64,
     // The number of the current connection.
@@ -148,6 +162,22 @@ struct LinkState {
     // If there are several, the worst value of each fault applies.
     faults: Vec<LinkFaultRates>,
     stream: ReceiveBuffer,
+}
+
+impl LinkState {
+    /// Queues a frame behind the earlier ones. Returns a report for each [`BACKLOG_INTERVAL`] that ends during its turn.
+    fn enqueue(&mut self, now: u64, bytes: usize) -> Vec<BacklogReport> {
+        if self.busy_until <= now {
+            self.busy_since = now;
+            self.busy_until = now;
+        }
+        let Some(bandwidth) = self.bandwidth else { return Vec::new() };
+        let reported = (self.busy_until - self.busy_since) / BACKLOG_INTERVAL.0;
+        self.busy_until += bytes as u64 * 1_000_000 / bandwidth.max(1);
+        let due = (self.busy_until - self.busy_since) / BACKLOG_INTERVAL.0;
+        let report = |age| BacklogReport { at: self.busy_since + self.delay + age, age, connection: self.connection };
+        (reported + 1..=due).map(|number| report(number * BACKLOG_INTERVAL.0)).collect()
+    }
 }
 
 /// Bytes received on one direction of a connection that do not form a complete frame yet.
@@ -193,8 +223,8 @@ impl Network {
         if state.cuts > 0 || now < state.broken_until || permille(rng, options.loss + u64::from(loss)) {
             return Delivery::default();
         }
-        let duration = state.bandwidth.map_or(0, |bandwidth| bytes as u64 * 1_000_000 / bandwidth.max(1));
-        state.busy_until = state.busy_until.max(now) + duration;
+        let mut backlogs = state.enqueue(now, bytes);
+        backlogs.retain(|report| report.at >= state.clogged_until);
         let earliest = state.busy_until + state.delay;
         let outside_stream = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
         let straggles = permille(rng, options.straggler);
@@ -221,7 +251,7 @@ impl Network {
         };
         let second = permille(rng, options.duplicate + u64::from(duplicate))
             .then(|| earliest + exponential(rng, options.mean_delay * 20) + 1);
-        Delivery { first, second: second.and_then(outside_stream), straggles }
+        Delivery { first, second: second.and_then(outside_stream), straggles, backlogs }
     }
 
     /// Whether a copy of this frame is delivered to the wrong role.
@@ -459,6 +489,20 @@ mod tests {
         assert_eq!(millis(0, A, B, 10), 2_060);
         assert_eq!(millis(0, B, A, 2_000), 0);
         assert_eq!(millis(3_000_000, A, B, 10), 3_060);
+    }
+
+    #[test]
+    fn a_backlog_is_reported_at_intervals_across_its_frames() {
+        let mut network = network(calm());
+        network.set_delay((A, B), 7);
+        network.set_bandwidth((A, B), Some(1_000_000));
+        let interval = BACKLOG_INTERVAL.0;
+        let mut reports = |now, bytes| -> Vec<u64> {
+            network.send(now, A, B, bytes as usize).backlogs.iter().map(|report| report.at).collect()
+        };
+        assert!(reports(0, interval - 1).is_empty());
+        assert_eq!(reports(1, interval + 2), [interval + 7, 2 * interval + 7]);
+        assert!(reports(3 * interval, interval - 1).is_empty());
     }
 
     #[test]

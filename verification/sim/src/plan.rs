@@ -12,6 +12,7 @@ use drachma_protocol::rng::Rng;
 use crate::bugs::Bug;
 use crate::draw::pick;
 use crate::faults::{BitRotOptions, DamageKind, DamageSite, FaultKind, Swarm};
+use crate::slowness::{SLOW_SEEDS_PERCENT, Slowness};
 
 /// Everything that determines a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -57,7 +58,9 @@ impl Plan {
         let mut side_rng = Rng::new(self.seed ^ 0x696e_6974);
         swarm.late_founders = side_rng.chance(30).then(|| pick(&mut side_rng, &[3_000, 20_000, 100_000]));
         self.size().apply(&mut swarm);
+        self.draw_slowness(&mut swarm);
         self.with.apply(&mut swarm);
+        self.allow_for_slowness(&mut swarm);
         // After the overrides, which may have removed all faults.
         if self.with.number("stalls").is_none() && FaultKind::ALL.into_iter().any(|kind| swarm.has(kind)) {
             swarm.stalls = pick(&mut Rng::new(self.seed ^ 0x7374_616c_6c73), &[0, 0, 300_000, 2_000_000]);
@@ -66,6 +69,35 @@ impl Plan {
             rng = Rng::new(rng.next_u64() ^ variation.wrapping_mul(0xd134_2543_de82_ef95));
         }
         (swarm, rng)
+    }
+
+    /// Makes some runs slow, and a third of those calm. The others stay as they are.
+    fn draw_slowness(&self, swarm: &mut Swarm) {
+        let mut rng = Rng::new(self.seed ^ 0x736c_6f77_6e65_7373);
+        // A greedy client's megabytes would take minutes on a narrow link.
+        let is_drawn = rng.chance(SLOW_SEEDS_PERCENT) && self.with.number("greedy").is_none_or(|greedy| greedy == 0);
+        let is_slow = self.with.number("delays").map_or(is_drawn, |delays| delays > 0);
+        let is_calm = is_slow && rng.chance(33);
+        if is_slow {
+            swarm.slowness = Slowness::draw(&mut rng);
+        }
+        if self.with.number("calm").map_or(is_calm, |calm| calm > 0) {
+            swarm.calm_down();
+        }
+    }
+
+    /// Lets the clients of a slow run wait longer, and leaves time for work between its faults.
+    fn allow_for_slowness(&self, swarm: &mut Swarm) {
+        let slowness = swarm.slowness;
+        swarm.clients.timeout += slowness.patience();
+        swarm.clients.deadline += slowness.patience();
+        swarm.mean_length += slowness.commit_time();
+        if self.with.number("gap").is_none() {
+            swarm.mean_gap += slowness.commit_time();
+        }
+        if self.with.safety.is_none() {
+            swarm.safety += slowness.patience();
+        }
     }
 }
 
@@ -163,6 +195,13 @@ const KNOBS: &[Knob] = &[
     knob("loss", 1000, |s| s.network.loss, |s, n| s.network.loss = n),
     knob("duplicate", 1000, |s| s.network.duplicate, |s, n| s.network.duplicate = n),
     knob("straggler", 1000, |s| s.network.straggler, |s, n| s.network.straggler = n),
+    // `Plan::draw_slowness` applies these two.
+    knob("delays", 1, |s| s.slowness.is_slow().into(), |_, _| {}),
+    knob("calm", 1, |s| s.is_calm.into(), |_, _| {}),
+    knob("round-trip", 10_000_000, |s| s.slowness.round_trip, |s, n| s.slowness.round_trip = n),
+    knob("bandwidth", 100_000_000, |s| s.slowness.bandwidth, |s, n| s.slowness.bandwidth = n),
+    knob("sync", 10_000_000, |s| s.slowness.sync, |s, n| s.slowness.sync = n),
+    knob("regions", 1, |s| s.slowness.has_regions.into(), |s, n| s.slowness.has_regions = n > 0),
     knob("echoes", 1000, |s| s.duplicate_proposals, |s, n| s.duplicate_proposals = n),
     knob("stalls", 3_600_000_000, |s| s.stalls, |s, n| s.stalls = n),
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
@@ -252,6 +291,9 @@ kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, count
 gap=N (microseconds between two faults); safety=DURATION (of faults and load) liveness=DURATION (to come \
 to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) echoes=N (of 1000 proposals, which come again later) \
+delays=N (1 to draw long links, narrow links or slow disks for the whole run; 0 for none) \
+round-trip=N sync=N (microseconds) bandwidth=N (kbit/s; 0 for no limit) regions=N (1 for three uneven ones) \
+calm=N (1 for no faults of any kind) \
 stalls=N (microseconds between two stalls of threads at the same point; 0 for none) \
 slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 damage=N (microseconds between two faults that damage any replicas of a group; 0 for none) \
@@ -538,6 +580,18 @@ mod tests {
         let count = |is_wanted: fn(&Swarm) -> bool| runs.iter().filter(|run| is_wanted(run)).count();
         assert!(count(|run| run.shape.groups.len() <= 2 && replicas(run) == 3 && run.safety == 20_000_000) > 300);
         assert!(count(|run| run.shape.groups.len() == 3 && replicas(run) == 5 && run.safety == 60_000_000) > 0);
+    }
+
+    #[test]
+    fn only_the_seeds_that_draw_slowness_differ_from_their_fast_runs() {
+        let mut slow = 0u64;
+        for seed in 0..500 {
+            let (drawn, _) = Plan::of(seed).draw();
+            let (fast, _) = Plan { seed, with: "delays=0".parse().expect("it is allowed") }.draw();
+            assert_eq!(format!("{drawn:?}") != format!("{fast:?}"), drawn.slowness.is_slow(), "seed {seed}");
+            slow += u64::from(drawn.slowness.is_slow());
+        }
+        assert!(slow.abs_diff(5 * SLOW_SEEDS_PERCENT) < 25, "{slow}");
     }
 
     #[test]

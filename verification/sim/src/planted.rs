@@ -14,7 +14,6 @@ use drachma_protocol::planted::plant;
 
 use crate::checkers::{Violation, ViolationClass, plans};
 use crate::disk::trials;
-use crate::failover;
 use crate::model::{self, ModelName, Options};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
@@ -94,12 +93,9 @@ fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
     })
 }
 
-/// Some bugs need damage or delays beyond those that seeds draw, or a client that knows the log's layout. A scripted
+/// Some bugs need damage beyond what seeds draw, or a client that knows the log's layout. A scripted
 /// trial finds them.
 fn scripted(bug: Bug) -> Option<fn()> {
-    if bug == Bug::FixedElectionDeadline {
-        return Some(failover::check_slow_failovers);
-    }
     trials::of(bug).filter(|_| damage_for(bug).is_none())
 }
 
@@ -199,7 +195,7 @@ pub fn overrides(bug: Bug) -> Overrides {
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
     let books = if bug.impact() == BugImpact::Liveness { "books=0" } else { "" };
     // These lists choose the length of a run, and reduce the cluster where the bug allows it.
-    format!("size=large,stalls=0,{list},{books}").parse().expect("it is a valid list")
+    format!("size=large,stalls=0,delays=0,{list},{books}").parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
@@ -389,6 +385,7 @@ fn options_for(bug: Bug) -> &'static str {
             "placement=1,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
              payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"
         }
+        Bug::FixedElectionDeadline => "delays=1,groups=1,safety=5s",
         Bug::OwnMemoryRejects => "holds=1000,lacks-memory=30",
         // The last change of a key must outlive the other work of its group.
         Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "upgrade=0,erasure=10,kinds=none",

@@ -56,7 +56,7 @@ impl ShardMover {
             groups: shape.groups.iter().map(|(group, _)| *group).collect(),
             former: Vec::new(),
             busy: parts.map(|part| shape.map.shard_of_key(&part)).chain(accounts).collect(),
-            duration: 20 * (swarm.network.mean_delay + swarm.disk.mean_sync),
+            duration: 20 * (swarm.network.mean_delay + swarm.disk.mean_sync) + swarm.slowness.patience(),
             emptied: None,
             accounts: Accounts::new(swarm),
         }

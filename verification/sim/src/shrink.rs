@@ -225,6 +225,10 @@ impl Search<'_> {
             "duplicate",
             "straggler",
             "stalls",
+            "round-trip",
+            "bandwidth",
+            "sync",
+            "regions",
             "slow",
             "torn",
         ] {

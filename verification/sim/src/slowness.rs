@@ -2,8 +2,17 @@
 //! despite them.
 
 use drachma_protocol::ids::NodeId;
+use drachma_protocol::rng::Rng;
 
+use crate::draw::{between, pick};
 use crate::network::{Endpoint, Network};
+
+/// The percentage of the seeds that draw slowness.
+pub const SLOW_SEEDS_PERCENT: u64 = 10;
+/// The commits for which a simulated client waits: a transaction across groups takes four in sequence.
+const PATIENCE: u64 = 6;
+/// The size of a large entry, or of what is queued before a message, in bytes.
+const USUAL_BACKLOG: u64 = 16_000;
 
 /// The number of regions of an uneven cluster. Nodes are spread over them in turn, as over three zones.
 const REGIONS: u16 = 3;
@@ -23,6 +32,48 @@ pub struct Slowness {
 }
 
 impl Slowness {
+    /// Draws long links, narrow links, slow disks, or several of them.
+    pub(crate) fn draw(rng: &mut Rng) -> Slowness {
+        // The limit itself is as likely as each order of magnitude below it.
+        let delay = |rng: &mut Rng| {
+            let [least, most] = pick(rng, &[[10, 100], [100, 300], [300, 1_000], [1_000, 1_000]]);
+            between(rng, least * 1_000, most * 1_000)
+        };
+        let all = Slowness {
+            round_trip: delay(rng),
+            bandwidth: pick(rng, &[2_000, 2_000, 20_000]),
+            sync: delay(rng),
+            has_regions: rng.chance(40),
+        };
+        match rng.below(6) {
+            0 => Slowness { bandwidth: 0, sync: 0, ..all },
+            1 => Slowness { round_trip: 0, bandwidth: 0, ..all },
+            2 | 3 => Slowness { sync: 0, ..all },
+            4 => Slowness { bandwidth: 0, ..all },
+            _ => all,
+        }
+    }
+
+    pub fn is_slow(&self) -> bool {
+        self.round_trip + self.bandwidth + self.sync > 0
+    }
+
+    /// How much longer a commit may take than in a fast cluster, in microseconds: a round trip, the time on the link, and
+    /// two syncs, because one may be in progress. The time limits of a run grow by multiples of this.
+    pub fn commit_time(&self) -> u64 {
+        self.round_trip + (USUAL_BACKLOG * 8_000).checked_div(self.bandwidth).unwrap_or(0) + 2 * self.sync
+    }
+
+    /// How much longer clients wait for a response, in microseconds.
+    pub(crate) fn patience(&self) -> u64 {
+        PATIENCE * self.commit_time()
+    }
+
+    /// How much longer the clients that poll wait between two turns, in microseconds.
+    pub(crate) fn polling_pause(&self) -> u64 {
+        self.commit_time() / 8
+    }
+
     /// Sets the delay and the bandwidth of the links between these nodes.
     pub(crate) fn apply_to_links(&self, network: &mut Network, nodes: &[NodeId]) {
         for from in nodes {

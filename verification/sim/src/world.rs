@@ -56,6 +56,7 @@ use checks::disaster::DisasterDrills;
 use checks::divergence::DivergenceCheck;
 use checks::erasure::{self, ErasureCheck};
 use checks::recovery::{self, Watchdog};
+use checks::steady::SteadyChecks;
 use clients::{Clients, restorer};
 use cluster::Cluster;
 use context::Context;
@@ -169,6 +170,7 @@ impl<'a> World<'a> {
             delayed: DelayedProposals::default(),
             stalls: Stalls::new(side_stream(&streams.base, b"stalls")),
             placer_monitor: PlacerMonitor::default(),
+            steady: SteadyChecks::default(),
             member_operator: MemberOperator::new(swarm, changer_rng, growth_rng),
             shard_operator: ShardOperator::new(swarm, streams.scenarios.clone()),
             upgrader: Upgrader::new(swarm, side_stream(&streams.scenarios, b"raise")),
@@ -296,6 +298,9 @@ impl<'a> World<'a> {
             // The network.
             Event::Frame { link, number, arrival, bytes } => {
                 delivery::on_frame(ctx, cluster, runtime, clients, (link, number), arrival, &bytes)
+            }
+            Event::Backlog { link, report, direction } => {
+                delivery::on_backlog(ctx, cluster, runtime, link, report, direction)
             }
             Event::FrameTimeout { link, connection } => {
                 cluster.transport.on_frame_timeout(ctx, &cluster.nodes, link, connection)

@@ -7,7 +7,7 @@ use drachma_sim::roles::REAL;
 use drachma_sim::trace::TraceRetention;
 
 fn short(seed: u64) -> Plan {
-    Plan { seed, with: "size=small,safety=2s".parse().expect("valid overrides") }
+    Plan { seed, with: "size=small,delays=0,safety=2s".parse().expect("valid overrides") }
 }
 
 #[test]

@@ -312,6 +312,8 @@ pub struct Swarm {
     pub disk: DiskOptions,
     /// Only a [`Plan`](crate::plan::Plan) draws it.
     pub slowness: Slowness,
+    /// Nothing fails and nothing is lost, from the start of the run.
+    pub is_calm: bool,
     /// The damage to stored files. Only a [`Plan`](crate::plan::Plan) draws it.
     pub bit_rot: BitRotOptions,
     pub kinds: Vec<FaultKind>,
@@ -436,6 +438,7 @@ impl Swarm {
                 torn: pick(rng, &[0, 0, 500, 1000]),
             },
             slowness: Slowness::default(),
+            is_calm: false,
             bit_rot: BitRotOptions::default(),
             kinds,
             skipped: SkippedFaults::default(),
@@ -529,6 +532,23 @@ impl Swarm {
         self.clients.pages = if mean.is_some() { 8 } else { 0 };
     }
 
+    /// Removes all faults, but keeps the clients and the operators who move shards and change members.
+    pub(crate) fn calm_down(&mut self) {
+        self.is_calm = true;
+        self.kinds.clear();
+        self.network = NetworkOptions::without_faults(self.network.mean_delay);
+        self.disk.slow = 0;
+        self.bit_rot.gap = None;
+        self.shape.lacks_memory = 0;
+        self.drift = Drift::Usual;
+        self.wrong_majority = false;
+        self.quorum_only = false;
+        self.upgrade = None;
+        self.repairs = None;
+        self.leader_handovers = None;
+        self.delayed_begins = 0;
+    }
+
     /// The same run on this cluster without random faults: a network with this mean delay in microseconds, good disks
     /// and clocks, and clients that only do the necessary.
     pub(crate) fn without_faults(mut self, shape: ClusterShape, mean_delay: u64) -> Swarm {
@@ -580,7 +600,7 @@ impl Swarm {
     /// with timeouts that have adapted to four times the configured one. A request may wait for its whole deadline
     /// before its client learns that it must retry, and the transaction that holds its locks may be inquired about or
     /// notified only at the longest backoff interval. Then the same again for the requests that waited behind it, and a
-    /// second for messages and disks.
+    /// second for messages and disks. In a slow cluster, each of these activities also takes a number of commits.
     pub fn recovery_bound(&self) -> u64 {
         if let Some(bound) = self.liveness {
             return bound;
@@ -606,10 +626,15 @@ impl Swarm {
         // The scrubber finds the damage, and a repair may need an election, a peer's snapshot and then a local
         // snapshot.
         let repair = if self.bit_rot.gap.is_some() { 2 * self.bit_rot.scrub_every + election + REPAIR_TIME } else { 0 };
-        repair + late + sync + election + expiry + moves + members + upgrade + 2 * (request + pause) + 1_000_000
+        let activities = [election, moves, members, upgrade, repair].into_iter().filter(|time| *time > 0).count();
+        let commits = activities as u64 * COMMITS_PER_ACTIVITY * self.slowness.commit_time();
+        let requests = 2 * (request + pause);
+        repair + late + sync + election + expiry + moves + members + upgrade + requests + commits + 1_000_000
     }
 }
 
+/// The most commits in sequence of an election with its retries, a move, a change of members, an upgrade or a repair.
+const COMMITS_PER_ACTIVITY: u64 = 20;
 /// The longest time until a coordinator notices that a message to a working group was lost, and the copy is lost, too.
 const LOSS_DETECTION_TIME: u64 = 2_000_000;
 /// The longest time until a coordinator is notified again that a pending transfer has expired, and until one of its own

@@ -140,6 +140,8 @@ pub struct Shop {
     /// The same for two cases of the back office.
     case_interval: Option<u64>,
     clients: u32,
+    // In microseconds.
+    call_timeout: u64,
     initial_map: ShardMap,
     rng: Rng,
     orders: Orders,
@@ -168,6 +170,7 @@ impl Shop {
             customer_interval: swarm.payments.filter(|_| swarm.client_count > 0),
             case_interval: swarm.controls,
             clients: swarm.client_count,
+            call_timeout: CALL_TIMEOUT + 2 * swarm.slowness.patience(),
             initial_map: swarm.shape.map.clone(),
             orders: Orders::new(rng.fork()),
             transport: Transport::new(swarm, rng.fork()),
@@ -335,7 +338,7 @@ impl Shop {
             is_forged: false,
             ended: None,
         });
-        let timeout = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { CALL_TIMEOUT };
+        let timeout = if self.rng.chance(8) { between(&mut self.rng, 50, 20_000) } else { self.call_timeout };
         self.wake(now + timeout, ShopAlarm::GiveUp(call));
         self.ask(now, call, history);
     }

@@ -2,11 +2,12 @@
 //! its node or client. A damaged frame must be rejected, and an intact one must not.
 
 use bytes::Bytes;
-use drachma_actors::role::Input;
+use drachma_actors::role::{Backlog, Direction, Input};
 use drachma_protocol::ids::Origin;
-use drachma_protocol::message::address::Address;
+use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::peer;
+use drachma_protocol::time::Time;
 use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError};
 
@@ -19,7 +20,7 @@ use super::events::Event;
 use super::runtime::{Runtime, delays};
 use crate::checkers::ViolationClass;
 use crate::coverage::{self, CoverageKind, Wire};
-use crate::network::{Arrival, Endpoint, FrameDamage, Link, ReceiveBuffer};
+use crate::network::{Arrival, BacklogReport, Endpoint, FrameDamage, Link, ReceiveBuffer};
 use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
 
 /// A complete frame, decoded.
@@ -63,6 +64,39 @@ pub(crate) fn on_frame(
         ctx.count(CoverageKind::Wire, coverage::wire(Wire::Truncated));
         cluster.transport.close(ctx, &cluster.nodes, link, "in the middle of a frame");
     }
+}
+
+/// Tells the replicas and leaders at one end of a link that its backlog makes progress. The receiver passes that on to
+/// the sender.
+pub(crate) fn on_backlog(
+    ctx: &mut Context<'_>,
+    cluster: &mut Cluster,
+    runtime: &mut Runtime,
+    link: Link,
+    report: BacklogReport,
+    direction: Direction,
+) {
+    let (Endpoint::Node(sender), Endpoint::Node(receiver)) = link else { return };
+    let (own, peer) = if direction == Direction::Inbound { (receiver, sender) } else { (sender, receiver) };
+    let network = &cluster.transport.network;
+    let Some(node) = cluster.nodes.index_of(own) else { return };
+    let host = &mut cluster.nodes[node];
+    if !host.is_up() || host.paused || !network.is_connected(link, report.connection) {
+        return;
+    }
+
+    let back = (Endpoint::Node(receiver), Endpoint::Node(sender));
+    if direction == Direction::Inbound && !network.is_cut(back) {
+        ctx.schedule_in(1 + network.delay(back), Event::Backlog { link, report, direction: Direction::Outbound });
+    }
+    let since = Time(host.clock(ctx.now).0.saturating_sub(report.age));
+    for role_slot in &mut host.role_slots {
+        if matches!(role_slot.address.role, RoleKind::Replica | RoleKind::Leader) {
+            role_slot.mailbox.push_back(Input::Backlog(Backlog { node: peer, direction, since }));
+        }
+    }
+    ctx.record(b"backlog", || TraceEvent::Node(own, "has a backlog", format!("{direction:?}, with {peer}")));
+    runtime.run_node(ctx, cluster, node);
 }
 
 /// Takes complete frames off a stream, and ensures that an incomplete rest does not stay forever.

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use drachma_actors::role::Input;
+use drachma_actors::role::{Direction, Input};
 use drachma_ledger::lsm::StorageTask;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::address::Address;
@@ -15,7 +15,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 
 use crate::client::Alarm;
 use crate::faults::LoopCrash;
-use crate::network::{Arrival, Link, LinkFaultRates};
+use crate::network::{Arrival, BacklogReport, Link, LinkFaultRates};
 use crate::shop::ShopAlarm;
 
 /// An event at a point in simulated time. An event with a `boot` is dropped if that run of the node's process has
@@ -28,6 +28,12 @@ pub(crate) enum Event {
         number: u32,
         arrival: Arrival,
         bytes: Bytes,
+    },
+    /// A node learns that a backlog on a link makes progress: its receiver, or later its sender.
+    Backlog {
+        link: Link,
+        report: BacklogReport,
+        direction: Direction,
     },
     /// The rest of a frame has not arrived for a long time.
     FrameTimeout {

@@ -48,6 +48,14 @@ fn the_bugs_of_init_are_found() {
 }
 
 #[test]
+fn slow_seeds_find_the_timers_that_assume_a_fast_cluster() {
+    for (bug, checker) in [(Bug::FixedElectionDeadline, "liveness")] {
+        let found = hunt(&REAL, bug, seeds(0, SEEDS_PER_BUG)).found;
+        assert_eq!(found.map(|(_, violation)| violation.checker), Some(checker), "{}", bug.name());
+    }
+}
+
+#[test]
 fn a_hostile_client_finds_the_derived_id_and_the_date() {
     for (bug, parts) in [
         (Bug::DerivedIdTaken, &["two operations with one derived id"][..]),
@@ -160,7 +168,7 @@ fn a_bundle_of_an_earlier_leadership_is_found_when_threads_stall() {
 #[test]
 fn retries_of_a_report_do_not_extend_the_time_to_recover() {
     let with = "books=10000,clients=1,operations=20,safety=3s,damage=0,pages=1,controls=0,members=0,shard-moves=0,\
-                policies=0,stream=0,audits=0,payments=0,upgrade=0";
+                policies=0,stream=0,audits=0,payments=0,upgrade=0,delays=0";
     let _planting = PlantedBugGuard::new(Some(Bug::NeverResolved));
     // In other seeds nothing is stuck, or a client is reported first.
     let outcome = (0..40)

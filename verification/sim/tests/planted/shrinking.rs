@@ -119,12 +119,12 @@ impl SimulatedRoleFactory for Mutants {
 /// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure,
 /// and shrinking repeats that wait for each step that it keeps. So these runs are small from the start, which only
 /// makes a tenth harder to reach.
-const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0";
+const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0,delays=0";
 
 /// Finds a failing seed and shrinks it. Returns the number of events after and before shrinking.
 fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> (u64, u64) {
     let never = AtomicBool::new(false);
-    let with = if gets_stuck { SMALL.parse().expect("it is allowed") } else { Overrides::default() };
+    let with: Overrides = if gets_stuck { SMALL } else { "delays=0" }.parse().expect("it is allowed");
     let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
         let outcome = simulation.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         outcome.verdict.violation().is_some().then_some((plan, outcome))

@@ -55,7 +55,7 @@ fn an_imbalance_is_found_at_the_end_of_seeds_that_once_skipped_their_final_check
 /// Any change of the engine changes the course of a seed, so this test searches for one that has such a move.
 #[test]
 fn a_move_that_waits_for_a_format_version_is_cancelled_and_the_run_passes() {
-    let with = "upgrade=300000,shard-moves=400000,safety=6s,books=0,stream=0,payments=0,operations=10";
+    let with = "delays=0,upgrade=300000,shard-moves=400000,safety=6s,books=0,stream=0,payments=0,operations=10";
     for seed in 60_032..61_000 {
         let plan = Plan { seed, with: with.parse().expect("valid overrides") };
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);

@@ -5,6 +5,7 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use drachma_protocol::model::Transfer;
 use drachma_protocol::rng::test_rounds;
 use drachma_sim::checkers::{Checkers, ViolationClass, canary::Canary};
 use drachma_sim::coverage::{Coverage, CoverageKind};
@@ -87,7 +88,7 @@ fn the_steps_of_transactions_travel_in_bundles() {
 
 #[test]
 fn the_change_stream_is_followed_backed_up_and_restored() {
-    let with = "stream=10000,restore=1,audits=10000,kinds=none,loss=0,safety=3s";
+    let with = "delays=0,stream=10000,restore=1,audits=10000,kinds=none,loss=0,safety=3s";
     let mut rows = 0;
     let mut checks = 0;
     let mut readings = 0;
@@ -111,7 +112,7 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
 
 #[test]
 fn groups_begin_although_founders_are_late_emptied_or_lost() {
-    let with = "late-founders=50000,kinds=wipe,size=small,repairs=0,operations=5,safety=2s";
+    let with = "delays=0,late-founders=50000,kinds=wipe,size=small,repairs=0,operations=5,safety=2s";
     let mut missing = vec!["founder late", "founder emptied", "founder lost"];
     for seed in 0..100 {
         let plan = Plan { seed, with: with.parse().expect("it is allowed") };
@@ -130,7 +131,7 @@ fn groups_begin_although_founders_are_late_emptied_or_lost() {
 
 #[test]
 fn threads_stall_in_every_way_and_proposals_reach_later_leaderships() {
-    let with = "stalls=20000,moves=200000,kinds=none,loss=0,damage=0,members=0,upgrade=0,size=small,safety=3s";
+    let with = "delays=0,stalls=20000,moves=200000,kinds=none,loss=0,damage=0,members=0,upgrade=0,size=small,safety=3s";
     let mut coverage = Coverage::default();
     let mut missing = Vec::new();
     for seed in 0..60 {
@@ -148,9 +149,26 @@ fn threads_stall_in_every_way_and_proposals_reach_later_leaderships() {
 }
 
 #[test]
+fn a_slow_cluster_keeps_its_leaders_and_commits_across_groups() {
+    let calm = "size=small,delays=0,calm=1,clients=2,members=0,stream=0,books=0,audits=0,shard-moves=2000000";
+    let has_two_groups = |plan: &Plan| plan.draw().0.shape.groups.len() == 2;
+    for slowness in ["round-trip=1000000,bandwidth=2000", "sync=1000000", "round-trip=300000,sync=100000,regions=1"] {
+        let with: Overrides = format!("{calm},{slowness},safety=60s").parse().expect("it is allowed");
+        let plan = (0..).map(|seed| Plan { seed, with: with.clone() }).find(has_two_groups).expect("most seeds do");
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
+        assert!(outcome.verdict.has_passed(), "{plan}: {}", outcome.verdict);
+        let map = plan.draw().0.shape.map;
+        let mut committed = outcome.history.transfers.values().filter(|record| record.committed_at().is_some());
+        let is_across = |transfer: &Transfer| map.owner_of(transfer.debit) != map.owner_of(transfer.credit);
+        assert!(committed.any(|record| is_across(&record.transfer)), "{plan}");
+    }
+}
+
+#[test]
 fn the_access_list_changes_with_and_without_users() {
     for rights in [0, 300_000] {
-        let with = format!("rights={rights},placement=1,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
+        let with =
+            format!("delays=0,rights={rights},placement=1,upgrade=0,moves=1000000,kinds=none,operations=5,safety=5s");
         let outcome = REAL.run_plan(
             &Plan { seed: 2, with: with.parse().expect("it is allowed") },
             TraceRetention::NOTHING,
@@ -164,7 +182,7 @@ fn the_access_list_changes_with_and_without_users() {
 #[test]
 fn recoveries_keep_their_promises_and_do_not_disturb_the_run() {
     let run = |seed, disasters: u64| {
-        let with = format!("disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
+        let with = format!("delays=0,disasters={disasters},restore=0,safety=4s").parse().expect("it is allowed");
         REAL.run_plan(&Plan { seed, with }, TraceRetention::NOTHING, u64::MAX)
     };
     let mut missing = vec!["all healthy", "majority lost", "old copy recognised"];
@@ -209,7 +227,7 @@ fn the_whole_trace_of_a_seed_is_the_same_twice() {
 #[test]
 fn the_load_does_not_grow_without_end_where_all_is_fast() {
     // No faults, and delays of 50 us: each operation is answered at once and starts several others.
-    let plan = Plan { seed: 988, with: "size=large,safety=15s".parse().expect("it is allowed") };
+    let plan = Plan { seed: 988, with: "size=large,delays=0,safety=15s".parse().expect("it is allowed") };
     let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
     assert!(outcome.verdict.has_passed(), "{}", outcome.verdict);
     assert!(outcome.events < 1_000_000, "{} events", outcome.events);
@@ -239,7 +257,7 @@ fn removing_clients_and_faults_does_not_change_the_first_clients_draws() {
 
 /// Very short runs, for tests of the hunt itself.
 fn short() -> Overrides {
-    "safety=1s".parse().expect("it is allowed")
+    "delays=0,safety=1s".parse().expect("it is allowed")
 }
 
 fn only_a_canary() -> Checkers {

@@ -97,7 +97,7 @@ fn every_lie_about_the_books_is_found() {
     let checkers = || Checkers { checkers: vec![Box::new(Liar(Cut::default()))], ..Checkers::none() };
     let calm =
         "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,stream=0,disasters=0,operations=0,damage=0";
-    let with = format!("{calm},payments=100000,controls=100000,books=2000,safety=3s").parse().unwrap();
+    let with = format!("{calm},delays=0,payments=100000,controls=100000,books=2000,safety=3s").parse().unwrap();
     let outcome =
         Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 2, with }, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(outcome.verdict.violation().unwrap().text, "all were found");

@@ -112,7 +112,7 @@ fn every_lie_about_a_payment_is_found() {
     let checkers = || Checkers { checkers: vec![Box::new(Liar)], ..Checkers::none() };
     let calm =
         "groups=1,kinds=none,loss=0,members=0,shard-moves=0,upgrade=0,rights=0,stream=0,disasters=0,operations=0";
-    let with = format!("{calm},payments=30000,controls=0,safety=3s").parse().unwrap();
+    let with = format!("{calm},delays=0,payments=30000,controls=0,safety=3s").parse().unwrap();
     let outcome =
         Simulation { checkers: &checkers, ..REAL }.run_plan(&Plan { seed: 1, with }, TraceRetention::NOTHING, u64::MAX);
     assert_eq!(outcome.verdict.violation().unwrap().text, "all were found");

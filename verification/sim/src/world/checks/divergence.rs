@@ -79,7 +79,7 @@ impl DivergenceCheck {
         if is_gone || role_slots.any(|role_slot| role_slot.role.diverged_nodes().contains(&node)) {
             return true;
         }
-        if ctx.now < *recovered_at + *attempts * NEW_LEADER_EVERY {
+        if ctx.now < *recovered_at + *attempts * (NEW_LEADER_EVERY + 2 * ctx.swarm.slowness.patience()) {
             return false;
         }
         *attempts += 1;

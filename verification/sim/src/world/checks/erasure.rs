@@ -56,7 +56,8 @@ impl ErasureCheck {
     /// Checks the disks once the deadline has passed. Returns whether the check is complete.
     pub(crate) fn is_over(&self, ctx: &mut Context<'_>, cluster: &Cluster) -> bool {
         let Some(ErasureDeadline { recovered_at, blocked_for, markers }) = &self.deadline else { return true };
-        let deadline = recovered_at + blocked_for + period(ctx).0 + grace(period(ctx)).0 + SLACK;
+        let slack = SLACK + 2 * ctx.swarm.slowness.patience();
+        let deadline = recovered_at + blocked_for + period(ctx).0 + grace(period(ctx)).0 + slack;
         if ctx.now < deadline {
             return false;
         }

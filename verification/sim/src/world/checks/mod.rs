@@ -4,6 +4,7 @@ pub(crate) mod disaster;
 pub(crate) mod divergence;
 pub(crate) mod erasure;
 pub(crate) mod recovery;
+pub(crate) mod steady;
 
 use std::collections::BTreeMap;
 

@@ -174,7 +174,7 @@ pub(crate) fn pending_work(
     {
         return Some(unfinished);
     }
-    if ctx.now < ctx.heals_at() + CLOCKS_SETTLE {
+    if ctx.now < ctx.heals_at() + CLOCKS_SETTLE + ctx.swarm.slowness.patience() {
         return Some("the clocks were set right just now".to_owned());
     }
     let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();

@@ -17,6 +17,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span, Timestamp};
 use drachma_protocol::wire::codec::Nothing;
 
+use super::with_patience;
 use crate::clock::EPOCH;
 use crate::draw::{between, exponential, pick};
 use crate::history::AuditRecord;
@@ -63,14 +64,14 @@ impl Auditor {
         let Some(mean) = ctx.swarm.audits.filter(|_| !ctx.healed) else { return };
         let mut rng = self.rng.fork();
         let now = ctx.now;
-        ctx.schedule_in(1 + exponential(&mut rng, mean), Event::Audit);
+        ctx.schedule_in(1 + ctx.swarm.slowness.polling_pause() + exponential(&mut rng, mean), Event::Audit);
         if rng.chance(30) {
             self.ask_about_period(ctx, cluster, &mut rng);
         }
         let map = &cluster.shards.map;
         let groups =
             cluster.memberships.data_groups().map(|group| group.id()).filter(|group| !map.shards_of(*group).is_empty());
-        let known = self.audit.take().filter(|audit| now < audit.invoked + TIMEOUT);
+        let known = self.audit.take().filter(|audit| now < audit.invoked + TIMEOUT + ctx.swarm.slowness.patience());
         let mut audit = known.unwrap_or_else(|| {
             let created = ctx.history.creations.last().and_then(|record| record.accounts.first());
             let ledger = created.filter(|_| rng.chance(30)).map_or(1, |account| account.ledger);
@@ -114,7 +115,8 @@ impl Auditor {
         let leaders = &cluster.leaders;
         let deposed = cluster.deposed.get(&group).map(|(node, _)| node).filter(|_| rng.chance(10));
         if let Some(node) = deposed.or(leaders.get(&group)).copied() {
-            let request = Request { group, call: Call::Cut(CutCall { question, deadline: DEADLINE }) };
+            let call = with_patience(ctx, Call::Cut(CutCall { question, deadline: DEADLINE }));
+            let request = Request { group, call };
             cluster.transport.send_request(ctx, ctx.swarm.client_count + CLIENT, node, correlation, &request);
         }
         correlation

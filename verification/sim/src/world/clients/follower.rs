@@ -21,6 +21,7 @@ use drachma_protocol::stream::{ChangeWindow, ReaderStep, StreamError, StreamRead
 use drachma_protocol::time::{Span, Timestamp};
 use drachma_protocol::wire::codec::Nothing;
 
+use super::with_patience;
 use crate::checkers::ViolationClass;
 use crate::coverage::CoverageKind;
 use crate::draw::{between, exponential, pick};
@@ -129,7 +130,7 @@ impl Follower {
         let now = ctx.now;
         let is_healed = ctx.healed;
         let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(TIMEOUT);
-        ctx.schedule_in(1 + pause, Event::Stream);
+        ctx.schedule_in(1 + pause + ctx.swarm.slowness.polling_pause(), Event::Stream);
         if is_healed && self.pending_work(ctx, cluster).is_none() {
             return;
         }
@@ -143,7 +144,7 @@ impl Follower {
         };
         if process.calls.is_empty() {
             self.next_step(ctx, cluster, &mut rng, &mut process);
-        } else if now > process.begun + TIMEOUT {
+        } else if now > process.begun + TIMEOUT + ctx.swarm.slowness.patience() {
             self.finish_step(ctx, &cluster.shards, &mut rng, &mut process);
         }
         let only_one = !is_healed && rng.chance(25);
@@ -194,6 +195,7 @@ impl Follower {
         let client = if let Mode::Again { client, .. } = process.work { client } else { CLIENT };
         for index in open {
             let (group, call) = process.calls[index].clone();
+            let call = with_patience(ctx, call);
             let leader = cluster.leaders.get(&group).filter(|_| matches!(call, Call::Cut(_)) && rng.chance(90));
             let nodes = leader.map_or_else(|| cluster.memberships.voters(group), |node| vec![*node]);
             if !nodes.is_empty() {

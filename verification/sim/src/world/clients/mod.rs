@@ -263,6 +263,19 @@ fn share_out_of_band(ctx: &mut Context<'_>, cluster: &Cluster, client: u32, acco
     }
 }
 
+/// Extends the deadline of a call, if it has one, by the time that a slow cluster needs.
+fn with_patience(ctx: &Context<'_>, mut call: Call) -> Call {
+    let deadline = match &mut call {
+        Call::Cut(call) => &mut call.deadline,
+        Call::Read(call) => &mut call.deadline,
+        Call::Query(call) => &mut call.deadline,
+        Call::Command(call) => &mut call.deadline,
+        _ => return call,
+    };
+    deadline.0 += ctx.swarm.slowness.patience();
+    call
+}
+
 /// Counts what has happened, and also the seed if it is the first commit of its kind.
 fn count_payment(ctx: &mut Context<'_>, name: &'static str) {
     if COMMITS.contains(&name) && ctx.coverage.count(CoverageKind::Payment, name) == 0 {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use drachma_actors::role::{Input, Message};
+use drachma_actors::role::{Direction, Input, Message};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
@@ -245,6 +245,9 @@ impl Transport {
         }
         if delivery.second.is_some() {
             ctx.count(CoverageKind::Wire, coverage::wire(Wire::Doubled));
+        }
+        for report in delivery.backlogs {
+            ctx.schedule_at(report.at, Event::Backlog { link, report, direction: Direction::Inbound });
         }
         for arrival in [delivery.first, delivery.second].into_iter().flatten() {
             ctx.trace.note(ctx.now, || TraceEvent::Sent(traced, arrival.at - ctx.now));

@@ -41,6 +41,7 @@ impl Runtime {
         }
         self.placer_monitor.on_sent(ctx, cluster, from, to, message);
         self.upgrader.on_sent(ctx, cluster, from, to, message);
+        self.steady.on_sent(ctx, cluster, from, to, message);
         let sent = SentMessage { from, to, message, bytes, at: ctx.now };
         ctx.notify_checkers(|checker| checker.on_message(&sent));
     }
@@ -77,6 +78,7 @@ impl Runtime {
         let paused = cluster.nodes[node].paused;
         let id = cluster.nodes[node].id;
         let by = call.grant();
+        self.steady.on_call(group, &call.call);
         let request = Request { group, call: call.call };
         let to = Address { node: id, group, role: ctx.role_factory.role_for(&request) };
         let response = match request.call {
@@ -224,6 +226,7 @@ impl Runtime {
             return reply(ctx, cluster, to, origin, &Response::refused(RefusalReason::Denied));
         }
         let Some(node) = cluster.nodes.index_of(to.node) else { return };
+        self.steady.on_call(to.group, &request.call);
 
         match &request.call {
             Call::Map(_) if cluster.nodes[node].paused => return,

@@ -21,6 +21,7 @@ use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::PageCall;
 use drachma_protocol::time::Date;
 
+use super::checks::steady::SteadyChecks;
 use super::cluster::Cluster;
 use super::context::Context;
 use super::events::{Event, LinkChange};
@@ -53,6 +54,7 @@ pub(crate) struct Runtime {
     pub(crate) delayed: DelayedProposals,
     pub(crate) stalls: Stalls,
     pub(crate) placer_monitor: PlacerMonitor,
+    pub(crate) steady: SteadyChecks,
     pub(crate) member_operator: MemberOperator,
     pub(crate) shard_operator: ShardOperator,
     pub(crate) upgrader: Upgrader,
@@ -259,6 +261,7 @@ impl Runtime {
         access::on_start(ctx, cluster, &mut self.maps, node);
         audits::on_start(&cluster.nodes, &mut self.bit_rot, node);
         let id = cluster.nodes[node].id;
+        self.steady.on_start(id);
         ctx.record(b"start", || TraceEvent::Node(id, "starts", String::new()));
         for peer in cluster.nodes.others(node) {
             let peer_id = cluster.nodes[peer].id;

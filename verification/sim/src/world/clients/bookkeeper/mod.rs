@@ -22,6 +22,7 @@ use drachma_protocol::stream::{self, ChangeCursor, ChangeWindow, StreamReader};
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::follower::{leader_call, stream_calls};
+use super::with_patience;
 use crate::checkers::ViolationClass;
 use crate::clock::EPOCH;
 use crate::coverage::{CoverageKind, READINGS};
@@ -142,16 +143,15 @@ impl Bookkeeper {
 
     /// Continues the current reading, or may begin a new one.
     pub(crate) fn on_turn(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster) {
-        let now = ctx.now;
         let is_healed = ctx.healed;
         let Some(mean) = ctx.swarm.books.filter(|_| !is_healed || self.pending_reading(ctx).is_some()) else { return };
         let mut rng = self.rng.fork();
         let pause = exponential(&mut rng, if is_healed { HEALED_TURN } else { mean }).min(STEP_TIMEOUT);
-        ctx.schedule_in(1 + pause, Event::Books);
+        ctx.schedule_in(1 + pause + ctx.swarm.slowness.polling_pause(), Event::Books);
         if !is_healed && rng.chance(3) {
             isolation::send(ctx, cluster, self, &mut rng);
         }
-        let known = self.jobs[READING_JOB].take().filter(|job| !job.is_overdue(now, is_healed));
+        let known = self.jobs[READING_JOB].take().filter(|job| !job.is_overdue(ctx));
         self.jobs[READING_JOB] = known.or_else(|| self.draw_job(ctx, &cluster.nodes, &mut rng));
         self.resume(ctx, cluster, &mut rng, READING_JOB);
     }
@@ -159,7 +159,7 @@ impl Bookkeeper {
     /// Repeats the open calls of the job with this index, or restarts it if they have timed out.
     fn resume(&mut self, ctx: &mut Context<'_>, cluster: &mut Cluster, rng: &mut Rng, job_index: usize) {
         let Some(job) = self.jobs[job_index].take() else { return };
-        let is_stuck = job.calls.is_empty() || ctx.now > job.begun + STEP_TIMEOUT;
+        let is_stuck = job.calls.is_empty() || ctx.now > job.begun + STEP_TIMEOUT + ctx.swarm.slowness.patience();
         let job = if is_stuck { self.advance(ctx, cluster, rng, job, None) } else { Some(job) };
         self.jobs[job_index] = job.map(|job| self.ask(ctx, cluster, rng, job));
     }
@@ -257,16 +257,8 @@ impl Bookkeeper {
             );
             let known = known.filter(|_| rng.chance(90));
             if let Some(node) = known.or_else(|| (!nodes.is_empty()).then(|| pick(rng, &nodes))) {
-                job.asked.insert(
-                    self.send(
-                        ctx,
-                        &mut cluster.transport,
-                        job.user,
-                        node,
-                        &Request { group: *group, call: call.clone() },
-                    ),
-                    index,
-                );
+                let request = Request { group: *group, call: with_patience(ctx, call.clone()) };
+                job.asked.insert(self.send(ctx, &mut cluster.transport, job.user, node, &request), index);
             }
         }
         job
@@ -390,8 +382,8 @@ impl Job {
     }
 
     /// Whether it is given up. That never happens to a job that has begun after the healing.
-    fn is_overdue(&self, now: u64, is_healed: bool) -> bool {
-        !self.is_last && (is_healed || now >= self.invoked + JOB_TIMEOUT)
+    fn is_overdue(&self, ctx: &Context<'_>) -> bool {
+        !self.is_last && (ctx.healed || ctx.now >= self.invoked + JOB_TIMEOUT + 2 * ctx.swarm.slowness.patience())
     }
 
     /// Passes the answers to its machine, or lets that begin.

@@ -95,16 +95,15 @@ impl Bookkeeper {
             return;
         };
         let mut rng = self.rng.fork();
-        ctx.schedule_in(1 + exponential(&mut rng, TURN), Event::Periods);
+        ctx.schedule_in(1 + ctx.swarm.slowness.polling_pause() + exponential(&mut rng, TURN), Event::Periods);
         let Self { agenda, jobs, .. } = self;
         // Until the first closing, every effective date is open, so other bugs of imports can show.
         let due = *agenda.due.get_or_insert_with(|| now + rng.below(8 * mean));
-        let is_killed =
-            jobs[MAIN_JOB].take_if(|job| !job.is_last && (job.is_overdue(now, is_healed) || rng.chance(1))).is_some();
+        let is_killed = jobs[MAIN_JOB].take_if(|job| !job.is_last && (job.is_overdue(ctx) || rng.chance(1))).is_some();
         if is_killed {
             agenda.tasks.clear();
         }
-        jobs[CONCURRENT_JOB].take_if(|job| job.is_overdue(now, is_healed));
+        jobs[CONCURRENT_JOB].take_if(|job| job.is_overdue(ctx));
         let is_idle = jobs[MAIN_JOB].is_none() && agenda.tasks.is_empty();
         let is_due = if is_healed { !agenda.is_last } else { is_idle && now >= due };
         if is_due {
