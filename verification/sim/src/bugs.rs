@@ -127,6 +127,8 @@ bugs! {
     LeadsAlone = "leads-alone", Liveness: "A leader without a quorum does not step down.";
     FixedElectionDeadline = "fixed-election-deadline", Liveness:
         "The deadlines of an election are fixed, however slow the network or the disks are.";
+    FixedRetry = "fixed-retry", Liveness:
+        "A replica that catches up repeats its request at a fixed interval, while the response is still on its way.";
     MissedNotAsked = "missed-not-asked", Liveness: "A follower does not say that it misses something.";
     CatchUpOnce = "catch-up-once", Liveness: "What a replica fetches from another is asked for once.";
     HandoverWithoutPhaseOne = "handover-without-phase-one", Safety:

@@ -304,6 +304,9 @@ fn focus_for(bug: Bug) -> Option<String> {
         Bug::StaleScan => format!("{ACROSS},groups=1,keys=100,stream=10000,restore=0,loss=50,{LAGGING}"),
         // A prepare and its decision must both come again.
         Bug::OutcomeForgotten | Bug::CreditUnchecked => format!("{ACROSS},keys=100,straggler=0,echoes=1000,safety=5s"),
+        Bug::FixedElectionDeadline => format!("{ONE_GROUP},delays=1,clients=1,safety=3s"),
+        // A new member must catch up over a long link.
+        Bug::FixedRetry => format!("{ONE_GROUP},calm=1,round-trip=1000000,members=2000000,safety=15s"),
         Bug::OlderRoundConfirms => format!("{ONE_GROUP},reads=50,kinds=pause+pause-point,gap=500000"),
         Bug::AgeUnconfirmed => {
             format!("{ONE_GROUP},reads=50,levels=80,kinds=partition+one-way+bridge+pause+pause-point,gap=500000")
@@ -385,7 +388,6 @@ fn options_for(bug: Bug) -> &'static str {
             "placement=1,upgrade=0,members=10000000,shard-moves=0,policies=0,kinds=none,loss=0,operations=5,\
              payments=0,stream=0,audits=0,books=0,disasters=0,safety=30s"
         }
-        Bug::FixedElectionDeadline => "delays=1,groups=1,safety=5s",
         Bug::OwnMemoryRejects => "holds=1000,lacks-memory=30",
         // The last change of a key must outlive the other work of its group.
         Bug::IdleGroupKeepsValues | Bug::IdleLogKeepsValues => "upgrade=0,erasure=10,kinds=none",

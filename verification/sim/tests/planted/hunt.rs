@@ -49,7 +49,7 @@ fn the_bugs_of_init_are_found() {
 
 #[test]
 fn slow_seeds_find_the_timers_that_assume_a_fast_cluster() {
-    for (bug, checker) in [(Bug::FixedElectionDeadline, "liveness")] {
+    for (bug, checker) in [(Bug::FixedElectionDeadline, "liveness"), (Bug::FixedRetry, "resends")] {
         let found = hunt(&REAL, bug, seeds(0, SEEDS_PER_BUG)).found;
         assert_eq!(found.map(|(_, violation)| violation.checker), Some(checker), "{}", bug.name());
     }
