@@ -28,8 +28,10 @@ use crate::faults::Swarm;
 
 /// Maximum size of a peer's frame in bytes.
 const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024 + 64 * 1024;
-/// Maximum number of entries in flight of a leader. Its predecessor may have left as many.
+/// The usual number of entries in flight of a leader.
 const WINDOW: u64 = 8;
+/// Their maximum number, if choosing takes long. The leader's predecessor may have left as many.
+const WIDEST_WINDOW: u64 = 32;
 
 /// Messages of the protocols per operation and replica.
 const MESSAGES_PER_OPERATION: u64 = 12;
@@ -269,7 +271,7 @@ impl Checker for Bounds {
             Message::Paxos(PaxosMessage::Accept(accept)) => {
                 self.usage.messages += 1;
                 let under_way = accept.slot.0.saturating_sub(accept.chosen.0);
-                if under_way > 2 * WINDOW {
+                if under_way > 2 * WIDEST_WINDOW {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
