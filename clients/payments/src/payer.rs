@@ -2,6 +2,10 @@
 //!
 //! The state machine does no I/O. It hands its driver one *question* (a request for the cluster) at a time, and
 //! advances with the answer.
+//!
+//! A capture, release or reversal may be planned from *local reads*, which any replica answers without confirmation. A
+//! record never changes, and a slot that only looks free causes a conflict. So a stale plan commits only if it equals
+//! the current one. Every other result is based on confirmed reads.
 
 use std::borrow::Cow;
 use std::mem;
@@ -29,6 +33,16 @@ use crate::view::{Ledger, Ledgers, Receipt};
 pub struct Payer<'a> {
     call: Call<'a>,
     stage: Stage,
+    local_reads: LocalReads,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum LocalReads {
+    Unused,
+    /// The plan depends on one.
+    Used,
+    /// A transaction was sent, or a local read has led to none that could commit.
+    Forbidden,
 }
 
 /// The request, and the ledgers that are known so far.
@@ -105,6 +119,16 @@ fn in_doubt(error: Error) -> Error {
     if let Error::Refused(_) = error { UNKNOWN } else { error }
 }
 
+/// Whether this is a refusal, or leads to one or to a rejection by the payer.
+fn declines(next: &Result<Next<Stage>, Error>) -> bool {
+    match next {
+        Ok(Next::Wait(Stage::Planned(_, Phase::Sent(sent)))) => sent.note.is_doomed,
+        Ok(Next::Wait(Stage::Planned(_, Phase::ExistingRecord(refusal)))) => refusal.is_some(),
+        Ok(_) => false,
+        Err(error) => matches!(error, Error::Refused(_)),
+    }
+}
+
 impl<'a> Payer<'a> {
     /// Begins a payment. `now` is the caller's date, against which it checks an effective date.
     ///
@@ -113,7 +137,7 @@ impl<'a> Payer<'a> {
     pub fn new(name: &TxnName, payment: Cow<'a, Payment>, now: Date) -> Result<Payer<'a>, Error> {
         plan::check(name, &payment)?;
         let call = Call { name: name.clone(), payment, now, ledgers: Ledgers::default() };
-        Ok(Payer { stage: call.resolve()?, call })
+        Ok(Payer { stage: call.resolve()?, call, local_reads: LocalReads::Unused })
     }
 
     /// The next request for the driver. It stays the same until it is answered.
@@ -139,10 +163,48 @@ impl<'a> Payer<'a> {
         if let Stage::Planned(attempt, _) = &self.stage { Some(attempt.plan.request_digest()) } else { None }
     }
 
+    /// Whether any replica may answer the question, however far it lags. Pass such an answer to
+    /// [`Payer::on_local_answer`]; if the replica has none, read with confirmation as usual.
+    ///
+    /// `has_one_group` says whether the cluster has only one data group.
+    pub fn accepts_local_read(&self, has_one_group: impl FnOnce() -> bool) -> bool {
+        match &self.stage {
+            _ if self.local_reads == LocalReads::Forbidden => false,
+            Stage::Original(_) => true,
+            Stage::Planned(attempt, Phase::Slots(scan)) => {
+                // Stale slots make a full reversal too large, so the engine must find the conflict before any reason to
+                // reject it for good. One group checks only the period earlier, but another group may vote first.
+                let finds_conflict_first = has_one_group() && self.call.payment.effective_at.is_none();
+                (finds_conflict_first || !attempt.plan.is_full_reversal())
+                    && scan.reads_only_open_slots(&attempt.inputs.slots)
+            }
+            _ => false,
+        }
+    }
+
+    /// As [`Payer::on_answer`], for a question that [accepts a local read](Payer::accepts_local_read).
+    pub fn on_local_answer(&mut self, answer: DriverResponse) -> Option<Result<Receipt, Error>> {
+        assert!(self.local_reads != LocalReads::Forbidden, "the question needs a confirmed read");
+        self.local_reads = LocalReads::Used;
+        self.on_answer(Ok(answer))
+    }
+
     /// Takes the answer to its question, or the reason why the driver has none. Returns the result if the call has
     /// ended. An answer that does not fit the question ends it as [`Error::Unknown`].
     pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {
-        match self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer) {
+        let was_sent = matches!(self.stage, Stage::Planned(_, Phase::Sent(_)));
+        let has_read = answer.is_ok() && !was_sent;
+        let mut next = self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer);
+        // In these cases the call has had no effect, so it can begin again.
+        let needs_confirmation = self.local_reads == LocalReads::Used && (declines(&next) || has_read && next.is_err());
+        if planted!(Bug::LocalReadRefuses => false, else needs_confirmation) {
+            self.call.ledgers.0.clear();
+            next = self.call.resolve().map(Next::Wait);
+        }
+        if needs_confirmation || was_sent {
+            self.local_reads = LocalReads::Forbidden;
+        }
+        match next {
             Ok(Next::Wait(stage)) => self.stage = stage,
             Ok(Next::Paid(receipt)) => return Some(Ok(receipt)),
             Err(error) => return Some(Err(error)),

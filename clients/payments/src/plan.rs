@@ -394,6 +394,11 @@ impl PaymentPlan {
         self.note.digest
     }
 
+    /// Whether it reverses all that is left, so that its amounts depend on the slots.
+    pub(crate) fn is_full_reversal(&self) -> bool {
+        self.is_full_reversal
+    }
+
     /// Whether it updates an account or forces a transfer.
     pub(crate) fn has_updates(&self) -> bool {
         !self.updates.is_empty()

@@ -17,7 +17,8 @@ pub type Titles = BTreeMap<TxnId, Title>;
 
 /// What the driver does next. It routes and retries until it has the [`DriverResponse`], or until its deadline.
 ///
-/// Every read must be linearizable, but the reads of a list need not be a snapshot. A list may be empty.
+/// Every read must be linearizable, unless the payer [accepts a local one](crate::Payer::accepts_local_read). The reads
+/// of a list need not be a snapshot, and a list may be empty.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum DriverRequest<'a> {
     /// Look up a ledger. A definition never changes, so the driver may cache it.

@@ -157,6 +157,12 @@ impl SlotScan {
         open.flat_map(|slots| (0..self.count).map(|more| slots.id(slots.next + more))).collect()
     }
 
+    /// Whether the next read stays within the open slots. One of those that looks free is used, so a stale read causes
+    /// a conflict. A later one is passed over instead, with any reversal that a lagging replica has yet to import.
+    pub(crate) fn reads_only_open_slots(&self, all: &[ReversalSlots]) -> bool {
+        self.open.iter().all(|index| all[*index].next.saturating_add(self.count) <= OPEN_SLOTS)
+    }
+
     /// Takes the outcomes of the ids that were read. Returns `None` if the scan is complete.
     pub(crate) fn take(
         mut self,

@@ -9,6 +9,7 @@ mod events;
 mod follow_ups;
 mod kept_totals;
 mod lists;
+mod local_reads;
 mod machines;
 mod periods;
 mod updates;

@@ -324,6 +324,8 @@ bugs! {
     CancelledSlotCounts = "cancelled-slot-counts", Safety:
         "A slot that a raw client has cancelled counts as a full reversal.";
     TakenSlotConflicts = "taken-slot-conflicts", Safety: "A taken slot is reported as a reused name.";
+    LocalReadRefuses = "local-read-refuses", Safety:
+        "A capture or reversal is refused because a lagging replica lacks the earlier payment.";
     ReusedNameReplayed = "reused-name-replayed", Safety:
         "Another request under a used name gets the first one's receipt.";
     SweepReplayConflicts = "sweep-replay-conflicts", Safety:

@@ -8,7 +8,7 @@ use drachma_protocol::model::{
 
 use super::*;
 
-const CONFLICT: DriverResponse =
+pub(super) const CONFLICT: DriverResponse =
     DriverResponse::Transacted { status: Status::IdConflict(None), replayed: false, decision: None };
 const UNKNOWN: Error = Error::Unknown(Status::Unknown);
 
@@ -20,7 +20,7 @@ pub(super) fn found(stored: &VerifiedRecord) -> DriverResponse {
     DriverResponse::Record(RecordReply::Found(Box::new(stored.record.clone()), None))
 }
 
-fn ended(outcome: Outcome) -> DriverResponse {
+pub(super) fn ended(outcome: Outcome) -> DriverResponse {
     let decision = Some(Decision { outcome, blame: None, at: Date(7) });
     DriverResponse::Transacted { status: outcome.into(), replayed: false, decision }
 }
@@ -50,7 +50,7 @@ pub(super) fn end(mut payer: Payer<'_>, answer: DriverResponse) -> Result<Receip
 }
 
 /// The record of the slot (the transfer id) that a reversal has used.
-fn taken(reversal: &Transaction) -> Option<IdRecord> {
+pub(super) fn taken(reversal: &Transaction) -> Option<IdRecord> {
     let transaction = Some(TxnId { id: reversal.id, first: AccountId::name_home(ShardId(0)) });
     Some(IdRecord { transaction, is_reversal: true, ..used(Outcome::Committed, reversal.transfers().next().copied()) })
 }

@@ -131,6 +131,8 @@ struct ActiveCall {
     machine: Machine,
     /// The replies to each request of its question.
     parts: Vec<Option<Vec<Reply>>>,
+    /// Whether any replica may answer its question.
+    reads_locally: bool,
 }
 
 /// A simulated application that uses named payments.
@@ -327,7 +329,7 @@ impl Shop {
         let call = history.calls.len();
         let client = self.rng.below(self.clients.into()) as u32;
         self.names.entry(name.clone()).or_default();
-        self.calls.insert(call, ActiveCall { client, machine, parts: Vec::new() });
+        self.calls.insert(call, ActiveCall { client, machine, parts: Vec::new(), reads_locally: false });
         history.calls.push(CallRecord {
             name,
             request: asked,
@@ -345,12 +347,15 @@ impl Shop {
 
     /// Sends the requests for the question of a call.
     fn ask(&mut self, now: u64, call: usize, history: &mut History) {
-        let Some(ActiveCall { client, machine, parts }) = self.calls.get_mut(&call) else { return };
+        let Some(ActiveCall { client, machine, parts, reads_locally }) = self.calls.get_mut(&call) else { return };
         let name = &history.calls[call].name;
         let mut id_to_steal = None;
         let mut forged = None;
+        let has_one_group = || self.initial_map.owners.iter().all(|owner| *owner == self.initial_map.owners[0]);
+        *reads_locally = matches!(machine, Machine::Pay(payer) if payer.accepts_local_read(has_one_group));
+        let query = if *reads_locally { RequestBody::LocalQuery } else { RequestBody::Query };
         let each = |ids: &[TxnId], read: fn(TxnId) -> Operation| {
-            let reads = |ids: &[TxnId]| RequestBody::Query(ids.iter().copied().map(read).collect());
+            let reads = |ids: &[TxnId]| query(ids.iter().copied().map(read).collect());
             ids.chunk_by(|one, other| one.first == other.first).map(reads).collect::<Vec<_>>()
         };
         let question = machine.question();
@@ -412,7 +417,16 @@ impl Shop {
         let has_record = matches!(answer, Ok(DriverResponse::Record(_)));
         let ended = match &mut running.machine {
             Machine::Pay(payer) => {
-                payer.on_answer(answer).map(|result| result.map(|receipt| ShopResult::Paid(Box::new(receipt))))
+                let ended = match answer {
+                    Ok(answer) if running.reads_locally => payer.on_local_answer(answer),
+                    Ok(answer) => payer.on_answer(Ok(answer)),
+                    Err(error) => {
+                        // The payer may begin again, and must not get the other parts of this answer then.
+                        self.transport.abandon(call);
+                        payer.on_answer(Err(error))
+                    }
+                };
+                ended.map(|result| result.map(|receipt| ShopResult::Paid(Box::new(receipt))))
             }
             Machine::Lookup(lookup) => {
                 lookup.on_answer(answer).map(|result| result.map(|details| ShopResult::Found(Box::new(details))))

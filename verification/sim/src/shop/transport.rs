@@ -3,11 +3,13 @@
 
 use std::ops::Range;
 
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot, TxnId};
 use drachma_protocol::message::client::{
-    Call, CancelCall, MapCall, QueryCall, ReadCall, RefusalReason, Refused, Request, Response, TransactionDone,
+    Call, CancelCall, MapCall, QueryCall, QueryDone, ReadCall, RefusalReason, Refused, Request, Response,
+    TransactionDone,
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::model::{
     Operation, Outcome, Reason, Reply, Status, Subject, Transaction, Transfer, TransferResult, TxnName,
 };
@@ -39,6 +41,8 @@ pub(super) enum RequestBody {
     Read(AccountId),
     /// Reads of the history of one account.
     Query(Vec<Operation>),
+    /// The same, but the first copy goes to any replica, which does not confirm it.
+    LocalQuery(Vec<Operation>),
     Cancel(TxnId, Option<TxnName>),
 }
 
@@ -92,7 +96,7 @@ impl RequestBody {
             RequestBody::Transact(_, transaction) => transaction.subjects().filter_map(Subject::anchor).collect(),
             RequestBody::Transfer(transfer) => vec![transfer.debit, transfer.credit],
             RequestBody::Read(account) | RequestBody::Cancel(TxnId { first: account, .. }, _) => vec![*account],
-            RequestBody::Query(reads) => {
+            RequestBody::Query(reads) | RequestBody::LocalQuery(reads) => {
                 reads.iter().take(1).filter_map(|read| read.subjects()[0]?.account()).collect()
             }
         }
@@ -131,7 +135,7 @@ impl Transport {
         let Router { map, routes, .. } = &self.routers[*client as usize];
         let group = map.owner_of(wanted.first()).expect("named accounts and names have owners");
         // Any node can say that it has no such group.
-        let node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
+        let mut node = routes.target(group).unwrap_or_else(|| pick(&mut self.rng, &self.nodes));
         let deadline = Span(self.options.deadline);
         let epoch = map.epoch;
         let command =
@@ -155,7 +159,20 @@ impl Transport {
                 command(kind, to_vec(&vec![*transfer]))
             }
             RequestBody::Read(account) => Call::Read(ReadCall { account: *account, deadline, epoch }),
-            RequestBody::Query(reads) => {
+            RequestBody::LocalQuery(reads) if copies.is_empty() => {
+                if !routes.nodes(group).is_empty() {
+                    node = pick(&mut self.rng, routes.nodes(group));
+                }
+                let operations = reads.clone();
+                Call::ReplicaRead(ReplicaReadCall {
+                    operations,
+                    after: Slot(0),
+                    settled: true,
+                    deadline: Span(0),
+                    epoch,
+                })
+            }
+            RequestBody::Query(reads) | RequestBody::LocalQuery(reads) => {
                 Call::Query(QueryCall { operations: reads.clone(), confirmed: true, deadline, epoch })
             }
             RequestBody::Cancel(txn, name) => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
@@ -216,7 +233,14 @@ impl Transport {
         }
         let (group, _) = *exchange.copies.get(copy)?;
         let mut after = 0;
+        let is_local = copy == 0 && matches!(exchange.body, RequestBody::LocalQuery(_));
         match response {
+            // A confirmed read follows any refusal, even a denial.
+            Response::Refused(_) if is_local => {
+                self.retry(now, correlation, false);
+                return None;
+            }
+            Response::ReplicaRead(_) => {}
             Response::Refused(refused) => {
                 after = refused.after.0;
                 if matches!(
@@ -310,8 +334,9 @@ impl Exchange {
             (RequestBody::Read(_), Response::Read(done), _) => {
                 Some(FinalResponse::Replies(vec![done.account.map_or(Reply::Done(Nothing {}), Reply::Account)]))
             }
-            (RequestBody::Query(_), Response::Queried(done), _) => {
-                let replies: Vec<_> = done.found.as_ref()?.iter().map(|found| found.reply.clone()).collect();
+            (RequestBody::Query(_) | RequestBody::LocalQuery(_), Response::Queried(QueryDone { found, .. }), _)
+            | (RequestBody::LocalQuery(_), Response::ReplicaRead(ReplicaReadDone { found, .. }), _) => {
+                let replies: Vec<_> = found.as_ref()?.iter().map(|found| found.reply.clone()).collect();
                 (!replies.iter().any(|reply| matches!(reply, Reply::Later(_))))
                     .then_some(FinalResponse::Replies(replies))
             }
