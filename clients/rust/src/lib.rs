@@ -114,6 +114,7 @@ mod history;
 mod id;
 mod identity;
 mod link;
+mod local_reads;
 mod maps;
 mod moves;
 mod operators;
@@ -154,6 +155,7 @@ use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::history::{Invocation, RecordEnd};
 use crate::link::Link;
+use crate::local_reads::SkippedReplicas;
 use crate::race::within;
 use crate::request::deadline_in;
 use crate::router::Router;
@@ -212,8 +214,8 @@ const MAX_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Some nodes of the cluster, as `host:port`; the client gets the others from them. A name with several addresses
-    /// counts as several endpoints. If these are not all nodes, a [`Session`]
-    /// prefers them for reads that any replica may serve.
+    /// counts as several endpoints. If these are not all nodes, the client prefers them for reads that any replica may
+    /// serve, so name the nearest ones.
     pub endpoints: Vec<String>,
     /// The cluster that must respond; `None` accepts any.
     pub cluster: Option<ClusterId>,
@@ -312,8 +314,9 @@ struct Inner {
     transactions: Batcher<SmallTransaction>,
     windows: SendWindows,
     deadline: Option<Duration>,
-    // The nodes that a session prefers.
+    // The nodes that are presumably near, and so get the reads that any replica may serve.
     preferred_nodes: BTreeSet<NodeId>,
+    skipped_replicas: SkippedReplicas,
     cached_cut: changes::CachedCut,
     report_progress: tokio::sync::watch::Sender<Option<f64>>,
 }
@@ -380,7 +383,11 @@ impl Client {
         // From now on, every connection must lead to the same cluster.
         dialer.hello.cluster = Some(cluster);
         let named = map.nodes.iter().filter(|known| options.endpoints.contains(&known.address)).map(|known| known.node);
-        let preferred_nodes: BTreeSet<NodeId> = named.collect();
+        let mut preferred_nodes: BTreeSet<NodeId> = named.collect();
+        // The endpoint is another address of that node, such as its loopback address.
+        if preferred_nodes.is_empty() {
+            preferred_nodes.insert(responder);
+        }
         let router = Arc::new(Router::new(map, dialer, responder, &options.endpoints));
         let inner = Inner {
             _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).refresh_loop())),
@@ -392,6 +399,7 @@ impl Client {
             report_progress: tokio::sync::watch::Sender::new(None),
             deadline: options.deadline,
             preferred_nodes,
+            skipped_replicas: SkippedReplicas::default(),
         };
         Ok(Client { inner: Arc::new(inner), recording: None })
     }

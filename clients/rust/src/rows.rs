@@ -1,14 +1,15 @@
 //! Reads any number of single rows of the history: records, labels, holds and outcomes.
 //!
 //! Each read is linearizable, but together they are not a snapshot. Transactions cannot read these rows under locks, so
-//! a row that is in doubt is requested again.
+//! a row that is in doubt is requested again. A record or a label never changes, so any replica that has it gives a
+//! linearizable answer.
 
 use std::time::Duration;
 
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
-    BalancesAt, IdRecord, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply,
-    Reply,
+    BalancesAt, IdRecord, Label, List, ListOf, ListPage, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer,
+    RecordReply, Reply,
 };
 use drachma_protocol::time::{Date, DateBasis};
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 use crate::batch::join_all;
 use crate::moves::Rerouter;
 use crate::transaction::{self, read_when_settled, route, split_by_group, subjects_of};
-use crate::{Client, Inner, Status};
+use crate::{Client, Inner, Status, local_reads};
 
 impl Client {
     /// The records of names, by the identities of their transactions. `Absent` is not final.
@@ -25,8 +26,22 @@ impl Client {
     /// `Denied`, `Unavailable` or `Unknown`.
     pub async fn records(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<RecordReply>, Status> {
         let replies = read(&self.inner, txns.iter().copied().map(Operation::Record).collect(), self.until(deadline));
-        let record = |reply| if let Reply::Record(record) = reply { record } else { RecordReply::Absent };
-        Ok(replies.await?.into_iter().map(record).collect())
+        Ok(replies.await?.into_iter().map(record_of).collect())
+    }
+
+    /// As [`Client::records`], for records that probably exist.
+    pub(crate) async fn known_records(
+        &self,
+        txns: &[TxnId],
+        deadline: Option<Duration>,
+    ) -> Result<Vec<RecordReply>, Status> {
+        let reads = txns.iter().copied().map(Operation::Record).collect();
+        Ok(read_immutable(&self.inner, reads, self.until(deadline)).await?.into_iter().map(record_of).collect())
+    }
+
+    /// The record of a name as the nearest replica has it, if that responds.
+    pub(crate) async fn local_record(&self, txn: TxnId, until: Option<Instant>) -> Option<RecordReply> {
+        local_reads::read(&self.inner, &[Operation::Record(txn)], until).await.pop()?.map(record_of)
     }
 
     /// The labels with which accounts were created; `None` for one that has no label, or does not exist.
@@ -38,7 +53,8 @@ impl Client {
         accounts: &[AccountId],
         deadline: Option<Duration>,
     ) -> Result<Vec<Option<Label>>, Status> {
-        let replies = read(&self.inner, accounts.iter().copied().map(Operation::Label).collect(), self.until(deadline));
+        let reads = accounts.iter().copied().map(Operation::Label).collect();
+        let replies = read_immutable(&self.inner, reads, self.until(deadline));
         let label = |reply| if let Reply::Label(label) = reply { label } else { None };
         Ok(replies.await?.into_iter().map(label).collect())
     }
@@ -64,8 +80,13 @@ impl Client {
     /// As [`Client::labels`].
     pub async fn outcomes(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<Option<IdRecord>>, Status> {
         let replies = read(&self.inner, txns.iter().copied().map(Operation::Outcome).collect(), self.until(deadline));
-        let recorded = |reply| if let Reply::Recorded(Some(recorded)) = reply { Some(*recorded) } else { None };
-        Ok(replies.await?.into_iter().map(recorded).collect())
+        Ok(replies.await?.into_iter().map(outcome_of).collect())
+    }
+
+    /// The outcomes of ids as the nearest replicas have them, if those respond.
+    pub(crate) async fn local_outcomes(&self, txns: &[TxnId], until: Option<Instant>) -> Option<Vec<Option<IdRecord>>> {
+        let reads: Vec<_> = txns.iter().copied().map(Operation::Outcome).collect();
+        local_reads::read(&self.inner, &reads, until).await.into_iter().map(|reply| reply.map(outcome_of)).collect()
     }
 
     /// The totals of everything that an account has before a date, or at all. The pending amounts are 0 if it does not
@@ -80,19 +101,53 @@ impl Client {
         dated: DateBasis,
         deadline: Option<Duration>,
     ) -> Result<BalancesAt, Status> {
-        let of = ListOf::BalanceAt((account, dated));
         let until = self.until(deadline);
-        let mut list = List { of, newest: true, since: None, until: date, from: None, limit: 1 };
-        loop {
-            // The group is only a placeholder: an account's list goes to the account's owner.
-            let page = transaction::list(&self.inner, GroupId(0), list.clone(), until).await?;
-            match (page.rows, page.next) {
-                (_, Some(next)) => list.from = Some(next),
-                (ListedRows::Balances(rows), None) if rows.len() == 1 => return Ok(rows[0]),
-                _ => return Err(Status::Unknown),
-            }
-        }
+        let list = balance_list(account, date, dated);
+        let first = transaction::list(&self.inner, GroupId::NONE, list.clone(), until).await?;
+        finish_balance(&self.inner, list, first, until).await
     }
+}
+
+/// The list whose only row is the result of [`Client::balance_at`].
+pub(crate) fn balance_list(account: AccountId, date: Option<Date>, dated: DateBasis) -> List {
+    List { of: ListOf::BalanceAt((account, dated)), newest: true, since: None, until: date, from: None, limit: 1 }
+}
+
+/// Follows a [`balance_list`] from its first page to its row.
+pub(crate) async fn finish_balance(
+    inner: &Inner,
+    list: List,
+    mut page: ListPage,
+    until: Option<Instant>,
+) -> Result<BalancesAt, Status> {
+    while page.next.is_some() {
+        page = transaction::list(inner, GroupId::NONE, List { from: page.next, ..list.clone() }, until).await?;
+    }
+    match page.rows {
+        ListedRows::Balances(rows) if rows.len() == 1 => Ok(rows[0]),
+        _ => Err(Status::Unknown),
+    }
+}
+
+fn record_of(reply: Reply) -> RecordReply {
+    if let Reply::Record(record) = reply { record } else { RecordReply::Absent }
+}
+
+fn outcome_of(reply: Reply) -> Option<IdRecord> {
+    if let Reply::Recorded(Some(recorded)) = reply { Some(*recorded) } else { None }
+}
+
+/// As [`read`], for records and labels. Only those that the nearest replica does not show are read with confirmation.
+async fn read_immutable(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> Result<Vec<Reply>, Status> {
+    let is_found =
+        |reply: &Option<Reply>| matches!(reply, Some(Reply::Record(RecordReply::Found(..)) | Reply::Label(Some(_))));
+    let mut replies = local_reads::read(inner, &reads, until).await;
+    let missing: Vec<usize> = (0..reads.len()).filter(|at| !is_found(&replies[*at])).collect();
+    let confirmed = read(inner, missing.iter().map(|at| reads[*at].clone()).collect(), until).await?;
+    for (at, reply) in missing.into_iter().zip(confirmed) {
+        replies[at] = Some(reply);
+    }
+    Ok(replies.into_iter().flatten().collect())
 }
 
 /// One reply for each read; `Done` if no group can have its account.

@@ -387,36 +387,46 @@ pub(crate) async fn list(
     list: List,
     deadline: Option<Instant>,
 ) -> Result<ListPage, Status> {
+    let [page] = lists(inner, group, [list], deadline).await?;
+    Ok(page)
+}
+
+/// As [`list`], for several lists of the same account, at one position of the log. They share the work that a group
+/// does for a request, so the later pages may end early.
+pub(crate) async fn lists<const N: usize>(
+    inner: &Inner,
+    group: GroupId,
+    lists: [List; N],
+    deadline: Option<Instant>,
+) -> Result<[ListPage; N], Status> {
+    let account = lists[0].of.account();
+    let reads = lists.clone().map(Operation::List);
     let mut rerouter = Rerouter::new();
     loop {
-        let route = inner.router.route(list.of.account());
-        let group = list.of.account().and_then(|account| route.owner_of(account)).unwrap_or(group);
+        let route = inner.router.route(account);
+        let group = account.and_then(|account| route.owner_of(account)).unwrap_or(group);
         if maps::is_gone(&route.map, group) {
-            return match list.of.account() {
+            return match account {
                 Some(_) => Err(Status::Rejected(Reason::NoSuchAccount)),
-                None => Ok(ListPage { rows: list.of.no_rows(), next: None, by: Vec::new() }),
+                None => Ok(lists.map(|list| ListPage { rows: list.of.no_rows(), next: None, by: Vec::new() })),
             };
         }
-        match list_in(inner, group, &route.routed, list.clone(), deadline).await {
-            Ok(listed) => return Ok(listed),
+        match read_when_settled(inner, group, &route.routed, &reads, deadline).await {
+            Ok(found) => {
+                let pages = found.into_iter().map(page_of).collect::<Result<Vec<_>, Status>>()?;
+                return pages.try_into().map_err(|_| Status::Unknown);
+            }
             Err(error) => rerouter.on_error(inner, &route.routed, error, deadline).await?,
         }
     }
 }
 
-async fn list_in(
-    inner: &Inner,
-    group: GroupId,
-    routed: &RoutingContext,
-    list: List,
-    deadline: Option<Instant>,
-) -> Result<ListPage, GroupError> {
-    let found = read_when_settled(inner, group, routed, &[Operation::List(list)], deadline).await?.pop();
-    match found.map(|found| found.reply) {
-        Some(Reply::Listed(listed)) => Ok(listed),
-        Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
-        Some(Reply::Account(_)) => Err(Status::Rejected(Reason::NoHistory).into()),
-        _ => Err(Status::Unknown.into()),
+fn page_of(found: VersionedReply) -> Result<ListPage, Status> {
+    match found.reply {
+        Reply::Listed(page) => Ok(page),
+        Reply::Done(_) => Err(Status::Rejected(Reason::NoSuchAccount)),
+        Reply::Account(_) => Err(Status::Rejected(Reason::NoHistory)),
+        _ => Err(Status::Unknown),
     }
 }
 
@@ -442,7 +452,7 @@ pub(crate) async fn read_when_settled(
             AttemptResult::Answer(_) => on_unexpected_response(&mut retries, group),
             AttemptResult::Refused(RefusalReason::Moved) => return Err(GroupError::Moved(retries.last_node())),
             AttemptResult::Refused(RefusalReason::Malformed)
-                if matches!(reads, [Operation::List(List { from: Some(_), .. })]) =>
+                if matches!(reads, [Operation::List(List { from: Some(_), .. }), ..]) =>
             {
                 return Err(crate::Client::BAD_CURSOR.into());
             }

@@ -9,7 +9,9 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::Nothing;
+use futures_util::{FutureExt, TryFutureExt};
 
+use super::lists::list_error;
 use super::{
     Account, AccountRef, Books, CallDeadline, Code, Create, CreateOutcome, Error, Ledger, LedgerRef, Metadata,
     PAGE_LIMIT, Read, ReadValue,
@@ -84,6 +86,19 @@ impl Books {
         self.read_existing(&self.resolve(ledger, until).await?, account, until).await
     }
 
+    /// Runs a read of an account's history concurrently with the check that the ledger has this account.
+    pub(super) async fn with_account<T>(
+        &self,
+        ledger: &Ledger,
+        name: &AccountRef,
+        until: CallDeadline,
+        read: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(Account, T), Error> {
+        // The account's error takes precedence.
+        let (account, found) = tokio::try_join!(self.read_existing(ledger, name, until), read.map(Ok))?;
+        Ok((account, found?))
+    }
+
     async fn read_existing(&self, ledger: &Ledger, name: &AccountRef, until: CallDeadline) -> Result<Account, Error> {
         let raw = self.client.read_account(name.id(ledger.number), until.left()).await.account?;
         in_ledger(ledger, name, raw).ok_or_else(|| no_such_account(ledger, name))
@@ -103,9 +118,11 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Account, Error> {
         let until = self.until(deadline);
-        let Account { ledger, name, raw, .. } = self.find_account(ledger, account, until).await?;
-        let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } =
-            self.client.balance_at(raw.id, Some(at), dates, until.left()).await?;
+        let ledger = self.resolve(ledger, until).await?;
+        let totals = self.client.balance_at(account.id(ledger.number), Some(at), dates, until.left());
+        let (Account { name, raw, .. }, totals) =
+            self.with_account(&ledger, account, until, totals.map_err(list_error)).await?;
+        let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } = totals;
         let raw = model::Account { debits_pending, debits_posted, credits_pending, credits_posted, ..raw };
         Ok(Account::of(ledger, name, raw))
     }

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use drachma_payments::{CursorKind, Lister, Listing, VerifiedRecord, check_reference, reference_hash};
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
-use drachma_protocol::model::{self, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, RecordReply, Sides};
+use drachma_protocol::model::{
+    self, LIST_LIMIT, LedgerName, List, ListOf, ListPage, ListedRows, Reason, RecordReply, Sides,
+};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Decode, Encode, Nothing, wire_struct};
 
@@ -15,10 +17,13 @@ use super::{
     Account, AccountRef, AccountSelector, Books, CallDeadline, Code, ControlsChange, Cursor, Effect, Error, Ledger,
     LedgerRef, Line, OpenHold, PAGE_LIMIT, Page, Paging, Pattern, Period, Receipt, TransactionFilter, Transactions,
 };
+use crate::batch::join_all;
 use crate::{ChangesError, Client, SortedAccounts, SortedRequest, Status, changes};
 
 /// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
 const MAX_REQUESTS_PER_PAGE: usize = 64;
+/// Maximum number of lists that a walk begins at once.
+const LISTS_AT_ONCE: usize = 16;
 
 /// A position in the lists of all groups. It only holds while the shard map has this epoch.
 #[derive(Clone)]
@@ -58,8 +63,12 @@ fn cursor_mismatch() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
 }
 
-fn list_error(status: Status) -> Error {
-    if status == Client::BAD_CURSOR { cursor_mismatch() } else { status.into() }
+pub(super) fn list_error(status: Status) -> Error {
+    match status {
+        Client::BAD_CURSOR => cursor_mismatch(),
+        Status::Rejected(Reason::NoSuchAccount) => Error::refused(Code::NoSuchAccount, "the account does not exist"),
+        status => status.into(),
+    }
 }
 
 pub(super) fn unexpected_response() -> Error {
@@ -137,17 +146,29 @@ impl Books {
             let mut remaining = &remaining[..];
             let mut pages = Vec::new();
             let mut left = limit;
-            while left > 0
-                && pages.len() < MAX_REQUESTS_PER_PAGE
-                && let Some(&GroupList { group, index }) = remaining.first()
-            {
-                let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(index)]) };
-                let listed = self.client.list(group, list, until.left()).await?;
-                left = left.saturating_sub(listed.rows.len() as u32);
-                cursor = listed.next;
-                pages.push(listed.rows);
-                if cursor.is_none() {
-                    remaining = &remaining[1..];
+            while left > 0 && pages.len() < MAX_REQUESTS_PER_PAGE && !remaining.is_empty() {
+                // Many lists are short, so the next ones are read ahead. They share one more limit, because their pages
+                // are wasted if the first list is long.
+                let at_once = if cursor.is_some() { 1 } else { LISTS_AT_ONCE.min(remaining.len()) };
+                let reads = remaining[..at_once].iter().enumerate().map(|(ahead, position)| {
+                    let limit = if ahead == 0 { left } else { left.div_ceil(at_once as u32) };
+                    let list = List { from: cursor.clone(), limit, ..first_page(lists[usize::from(position.index)]) };
+                    self.client.list(position.group, list, until.left())
+                });
+                for (ahead, listed) in join_all(reads.collect::<Vec<_>>()).await.into_iter().enumerate() {
+                    let listed = listed?;
+                    if ahead > 0 && listed.rows.len() > left as usize {
+                        break;
+                    }
+                    left = left.saturating_sub(listed.rows.len() as u32);
+                    cursor = listed.next;
+                    pages.push(listed.rows);
+                    if cursor.is_none() {
+                        remaining = &remaining[1..];
+                    }
+                    if cursor.is_some() || left == 0 {
+                        break;
+                    }
                 }
             }
             Ok::<_, Status>(Some((pages, remaining.first().map(|&list| WalkPosition { epoch, list, cursor }))))
@@ -175,18 +196,29 @@ impl Books {
     /// Up to `list.limit` rows of an account's list, and the next cursor.
     pub(super) async fn read_account_list(
         &self,
+        list: List,
+        until: CallDeadline,
+    ) -> Result<(Vec<ListedRows>, Option<model::ListCursor>), Error> {
+        let first = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(list_error)?;
+        self.finish_account_list(list, first, until).await
+    }
+
+    /// As [`Books::read_account_list`], after the response to the first request.
+    pub(super) async fn finish_account_list(
+        &self,
         mut list: List,
+        mut listed: ListPage,
         until: CallDeadline,
     ) -> Result<(Vec<ListedRows>, Option<model::ListCursor>), Error> {
         let mut pages = Vec::new();
         loop {
-            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(list_error)?;
             list.limit = list.limit.saturating_sub(listed.rows.len() as u32);
             list.from = listed.next;
             pages.push(listed.rows);
             if list.from.is_none() || list.limit == 0 || pages.len() == MAX_REQUESTS_PER_PAGE {
                 return Ok((pages, list.from));
             }
+            listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await.map_err(list_error)?;
         }
     }
 
@@ -306,13 +338,15 @@ impl Books {
     ) -> Result<Page<OpenHold>, Error> {
         let until = self.until(deadline);
         let (filter, from) = decode_paging::<AccountId, _>(paging, CursorKind::Holds)?;
-        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        if filter.is_some_and(|id| id != raw.id) {
-            return Err(cursor_mismatch());
-        }
-        let (pages, next) = self
-            .read_account_list(List { from, limit: paging.limit, ..first_page(ListOf::Open(raw.id)) }, until)
-            .await?;
+        let ledger = self.resolve(ledger, until).await?;
+        let id = account.id(ledger.number);
+        let read = async {
+            if filter.is_some_and(|of_cursor| of_cursor != id) {
+                return Err(cursor_mismatch());
+            }
+            self.read_account_list(List { from, limit: paging.limit, ..first_page(ListOf::Open(id)) }, until).await
+        };
+        let (_, (pages, next)) = self.with_account(&ledger, account, until, read).await?;
         let mut holds = Vec::new();
         for found in pages {
             let ListedRows::Pending(found) = found else { return Err(unexpected_response()) };
@@ -341,7 +375,7 @@ impl Books {
                 reference: title.and_then(|title| title.reference.clone()),
             }
         });
-        Ok(page(rows.collect(), CursorKind::Holds, &raw.id, next))
+        Ok(page(rows.collect(), CursorKind::Holds, &id, next))
     }
 
     /// A page of the changes of an account's freeze, limit and metadata in a period, each with its user.
@@ -359,9 +393,12 @@ impl Books {
     ) -> Result<Page<ControlsChange>, Error> {
         let until = self.until(deadline);
         let (filter, from) = decode_paging(paging, CursorKind::Updates)?;
-        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter = history_filter(raw.id, period, filter)?;
-        self.updates_page(&ledger, filter, from, paging.limit, until).await
+        let ledger = self.resolve(ledger, until).await?;
+        let read = async {
+            let filter = history_filter(account.id(ledger.number), period, filter)?;
+            self.updates_page(&ledger, filter, from, paging.limit, until).await
+        };
+        Ok(self.with_account(&ledger, account, until, read).await?.1)
     }
 
     /// The changes of a defined ledger's settings and its closings, with their users, newest first.
@@ -497,7 +534,7 @@ impl Books {
         let named: BTreeSet<TxnId> = hits.iter().map(|(txn, _)| *txn).filter(|txn| txn.first.is_name_home()).collect();
         let named: Vec<_> = named.into_iter().collect();
         let mut rows = Vec::new();
-        for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
+        for (txn, reply) in named.iter().zip(self.client.known_records(&named, until.left()).await?) {
             let RecordReply::Found(record, _) = reply else { continue };
             let stored = VerifiedRecord::from(*record);
             if stored.listed_at(*txn, &filter).is_some_and(|id| hits.contains(&(*txn, id))) {

@@ -64,11 +64,11 @@ impl<'a> Driver<'a> {
                 }
                 DriverResponse::Transacted { status, replayed, decision }
             }
-            DriverRequest::Record(name) => Box::pin(self.record(name)).await?,
+            DriverRequest::Record(name) => DriverResponse::Record(Box::pin(self.record(name)).await?),
             DriverRequest::ExistingRecord(name) => {
                 let permit = Box::pin(within(until.0, self.books.conflicts.acquire())).await;
                 self.conflict_permit = permit.ok_or(Status::Unknown)?.ok();
-                Box::pin(self.record(name)).await?
+                DriverResponse::Record(Box::pin(self.record(name)).await?)
             }
             DriverRequest::Accounts(ids) => {
                 DriverResponse::Accounts(Box::pin(self.books.read_accounts(&ids, until)).await?)
@@ -92,6 +92,19 @@ impl<'a> Driver<'a> {
         })
     }
 
+    /// The nearest replica's answer to a question that accepts a local read, if it gives one.
+    async fn local_answer(&self, question: DriverRequest<'_>) -> Option<DriverResponse> {
+        let client = &self.books.client;
+        let until = self.until.0;
+        match question {
+            DriverRequest::Record(name) => {
+                client.local_record(self.books.txn(name), until).await.map(DriverResponse::Record)
+            }
+            DriverRequest::Outcomes(ids) => client.local_outcomes(&ids, until).await.map(DriverResponse::Outcomes),
+            _ => None,
+        }
+    }
+
     /// The record of a transaction's name, if it has one when half of the time is up. A full group keeps even a retry
     /// out of its log, but still serves reads.
     ///
@@ -104,16 +117,14 @@ impl<'a> Driver<'a> {
         // The payments of a batch all get here at once, and take turns.
         self.conflict_permit = None;
         let permit = Box::pin(self.books.unanswered.acquire()).await.ok()?;
-        let Ok(DriverResponse::Record(record @ RecordReply::Found(..))) = Box::pin(self.record(name)).await else {
-            return None;
-        };
+        let Ok(record @ RecordReply::Found(..)) = Box::pin(self.record(name)).await else { return None };
         self.conflict_permit = Some(permit);
         Some(record)
     }
 
-    async fn record(&self, name: &TxnName) -> Result<DriverResponse, Error> {
+    async fn record(&self, name: &TxnName) -> Result<RecordReply, Error> {
         let mut replies = self.books.client.records(&[self.books.txn(name)], self.until.left()).await?;
-        Ok(DriverResponse::Record(replies.pop().unwrap_or(RecordReply::Absent)))
+        Ok(replies.pop().unwrap_or(RecordReply::Absent))
     }
 }
 
@@ -183,8 +194,20 @@ impl Books {
         let mut payer = Payer::new(name, Cow::Borrowed(payment), now)?;
         let mut driver = Driver::new(self, until);
         loop {
-            let answer = driver.answer(payer.question()).await;
-            if let Some(result) = payer.on_answer(answer) {
+            let has_one_group = || self.client.inner.router.map().groups.len() == 1;
+            let local = if payer.accepts_local_read(has_one_group) {
+                Box::pin(driver.local_answer(payer.question())).await
+            } else {
+                None
+            };
+            let ended = match local {
+                Some(answer) => payer.on_local_answer(answer),
+                None => {
+                    let answer = driver.answer(payer.question()).await;
+                    payer.on_answer(answer)
+                }
+            };
+            if let Some(result) = ended {
                 return result;
             }
         }
@@ -213,7 +236,7 @@ impl Books {
         let until = self.until(deadline);
         let mut titles = Titles::new();
         for chunk in named.into_iter().collect::<Vec<_>>().chunks(RECORDS_AT_ONCE) {
-            let replies = chunk.iter().zip(self.client.records(chunk, until.left()).await?);
+            let replies = chunk.iter().zip(self.client.known_records(chunk, until.left()).await?);
             titles.extend(replies.filter_map(|(txn, reply)| Some((*txn, title(reply)?))));
         }
         Ok(titles)
@@ -246,13 +269,31 @@ impl Books {
     /// [`Code::NoSuchTransaction`], which is not final: only [`Books::cancel`] makes
     /// sure that a name never commits.
     pub async fn get(&self, name: &TxnName, deadline: Option<Duration>) -> Result<Details, Error> {
+        let until = self.until(deadline);
+        let driver = Driver::new(self, until);
+        // While the record is confirmed, the reads that follow from it begin with the nearest replica's copy.
+        let early = async {
+            let Some(local @ RecordReply::Found(..)) = self.client.local_record(self.txn(name), until.0).await else {
+                return Ok(None);
+            };
+            let details = Box::pin(self.details(name, local.clone(), until)).await;
+            Ok(Some((local, details)))
+        };
+        match tokio::try_join!(driver.record(name), early)? {
+            (confirmed, Some((local, details))) if local == confirmed => details,
+            (confirmed, _) => Box::pin(self.details(name, confirmed, until)).await,
+        }
+    }
+
+    async fn details(&self, name: &TxnName, record: RecordReply, until: CallDeadline) -> Result<Details, Error> {
         let mut lookup = Lookup::new(name);
-        let mut driver = Driver::new(self, self.until(deadline));
+        let mut driver = Driver::new(self, until);
+        let mut answer = Ok(DriverResponse::Record(record));
         let details = loop {
-            let answer = driver.answer(lookup.question()).await;
             if let Some(result) = lookup.on_answer(answer) {
                 break result?;
             }
+            answer = driver.answer(lookup.question()).await;
         };
         let accounts = std::iter::once(self.txn(name).first).chain(lookup.accounts().iter().copied());
         let mut seen = BTreeSet::new();

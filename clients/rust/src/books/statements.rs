@@ -3,17 +3,23 @@
 use std::time::Duration;
 
 use drachma_payments::{PostedTotals, SortedStatement, StatementPosition};
-use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{Balance, LIST_LIMIT, List, ListCursor, ListOf, ListedRows, StatementEntry};
 use drachma_protocol::time::{Date, DateBasis};
 use drachma_protocol::wire::codec::wire_struct;
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
 
-use super::lists::{DateRange, HistoryFilter, decode_paging, first_page, history_filter, page, unexpected_response};
+use super::lists::{
+    DateRange, HistoryFilter, decode_paging, first_page, history_filter, list_error, page, unexpected_response,
+};
 use super::pay::RECORDS_AT_ONCE;
 use super::{
-    Account, AccountRef, Amount, Books, CallDeadline, Code, CursorKind, Entry, Error, Ledger, LedgerRef, Page, Paging,
-    Period, STATEMENT_LIMIT, Statement,
+    AccountRef, Amount, Books, CallDeadline, Code, CursorKind, Entry, Error, Ledger, LedgerRef, Page, Paging, Period,
+    STATEMENT_LIMIT, Statement,
 };
+use crate::rows::{balance_list, finish_balance};
+use crate::transaction;
 
 /// The filter in a statement's cursor.
 #[derive(Clone, Copy)]
@@ -65,6 +71,15 @@ impl Selection {
     }
 }
 
+fn entries_of(pages: Vec<ListedRows>) -> Result<Vec<StatementEntry>, Error> {
+    let mut rows = Vec::new();
+    for found in pages {
+        let ListedRows::Entries(found) = found else { return Err(unexpected_response()) };
+        rows.extend(found);
+    }
+    Ok(rows)
+}
+
 /// All entries of a period. Their texts may be large, so they are read a few entries at a time.
 pub struct WholeStatement {
     /// As [`Statement::complete`].
@@ -107,33 +122,47 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<Statement, Error> {
         let until = self.until(deadline);
-        let account = self.find_account(ledger, account, until).await?;
+        let ledger = self.resolve(ledger, until).await?;
+        let read = Box::pin(self.read_statement(&ledger, account.id(ledger.number), period, paging, until));
+        Ok(self.with_account(&ledger, account, until, read).await?.1)
+    }
+
+    async fn read_statement(
+        &self,
+        ledger: &Ledger,
+        account: AccountId,
+        period: Period,
+        paging: &Paging,
+        until: CallDeadline,
+    ) -> Result<Statement, Error> {
         let dates = period.dates(paging.cursor.as_ref());
         let (selection, raw) = match dates {
             DateBasis::Posted => {
                 let (filter, from) = decode_paging(paging, CursorKind::Statement)?;
-                let selection = self.select_entries(&account, period, dates, filter, until).await?;
-                (selection, self.posted_page(selection, from, paging.limit, until).await?)
+                let selection = self.select_entries(ledger, account, period, dates, filter, until).await?;
+                (selection, Either::Left(self.posted_page(selection, from, paging.limit, until)))
             }
             DateBasis::Effective => {
                 let (filter, from) = decode_paging(paging, CursorKind::SortedStatement)?;
-                let selection = self.select_entries(&account, period, dates, filter, until).await?;
-                (selection, self.sorted_page(selection, from, paging.limit, until).await?)
+                let selection = self.select_entries(ledger, account, period, dates, filter, until).await?;
+                (selection, Either::Right(self.sorted_page(selection, from, paging.limit, until)))
             }
         };
-        let ledger = account.ledger;
+        let entries = async {
+            let raw = raw.await?;
+            Ok((self.entries(ledger, account, &raw.page.rows, until).await?, raw))
+        };
         let updates = async {
             if paging.cursor.is_some() {
                 return Ok(Page { rows: Vec::new(), next: None });
             }
-            let filter = HistoryFilter { account: selection.account, range: selection.range, newest: selection.newest };
-            self.updates_page(&ledger, filter, None, paging.limit, until).await
+            let filter = HistoryFilter { account, range: selection.range, newest: selection.newest };
+            self.updates_page(ledger, filter, None, paging.limit, until).await
         };
-        let (rows, updates) =
-            tokio::try_join!(self.entries(&ledger, selection.account, &raw.page.rows, until), updates)?;
+        let ((rows, raw), updates) = tokio::try_join!(entries, updates)?;
         let [opening, closing] = [raw.opening, raw.closing].map(|balance| Amount::signed(balance, ledger.scale));
         let page = Page { rows, next: raw.page.next };
-        Ok(Statement { ledger, dates, opening, closing, complete: selection.complete, page, updates })
+        Ok(Statement { ledger: ledger.clone(), dates, opening, closing, complete: selection.complete, page, updates })
     }
 
     /// All entries of a [statement](Books::statement), such as for a file.
@@ -148,25 +177,27 @@ impl Books {
         deadline: Option<Duration>,
     ) -> Result<WholeStatement, Error> {
         let until = self.until(deadline);
-        let account = self.find_account(ledger, account, until).await?;
-        let selection = self.select_entries(&account, period, period.dates(None), None, until).await?;
-        let rows = match selection.dates {
-            DateBasis::Posted => self.all_entries(List { newest: selection.newest, ..selection.list() }, until).await?,
-            DateBasis::Effective => self.sorted_page(selection, None, STATEMENT_LIMIT, until).await?.page.rows,
+        let ledger = self.resolve(ledger, until).await?;
+        let id = account.id(ledger.number);
+        let read = async {
+            let selection = self.select_entries(&ledger, id, period, period.dates(None), None, until).await?;
+            let rows = match selection.dates {
+                DateBasis::Posted => {
+                    self.all_entries(List { newest: selection.newest, ..selection.list() }, until).await?
+                }
+                DateBasis::Effective => self.sorted_page(selection, None, STATEMENT_LIMIT, until).await?.page.rows,
+            };
+            Ok((selection.complete, rows))
         };
-        Ok(WholeStatement {
-            complete: selection.complete,
-            books: self.clone(),
-            ledger: account.ledger,
-            account: selection.account,
-            rows: rows.into_iter(),
-        })
+        let (_, (complete, rows)) = self.with_account(&ledger, account, until, Box::pin(read)).await?;
+        Ok(WholeStatement { complete, books: self.clone(), ledger, account: id, rows: rows.into_iter() })
     }
 
     /// Checks a period, also against the filter of a cursor, and finds out whether it is complete.
     async fn select_entries(
         &self,
-        account: &Account,
+        ledger: &Ledger,
+        account: AccountId,
         period: Period,
         dates: DateBasis,
         filter: Option<StatementFilter>,
@@ -177,7 +208,7 @@ impl Books {
             range,
             newest: flags.newest,
         });
-        let HistoryFilter { account: id, range, newest } = history_filter(account.raw.id, period, of_cursor)?;
+        let HistoryFilter { range, newest, .. } = history_filter(account, period, of_cursor)?;
         let was_complete = filter.is_some_and(|filter| filter.flags.complete);
         // Check completeness before reading, so that a period that is reported as complete has all its entries. Later
         // pages reuse the first page's result, because the pages that were already returned may lack entries.
@@ -186,12 +217,12 @@ impl Books {
             // The ledger's definition may be in a group that is down, which must not fail the statement.
             Some(end) if dates == DateBasis::Effective => {
                 let timeout = until.left().map(|left| CLOSING_TIMEOUT.min(left / 2));
-                self.closing_of(&account.ledger, timeout).await.is_ok_and(|closed| Some(end) <= closed)
+                self.closing_of(ledger, timeout).await.is_ok_and(|closed| Some(end) <= closed)
             }
-            Some(end) => self.client.is_complete(id, end, until.left()).await?,
+            Some(end) => self.client.is_complete(account, end, until.left()).await?,
             None => false,
         };
-        Ok(Selection { account: id, dates, range, newest, complete })
+        Ok(Selection { account, dates, range, newest, complete })
     }
 
     /// A page in the order of posting.
@@ -203,14 +234,21 @@ impl Books {
         until: CallDeadline,
     ) -> Result<RawPage, Error> {
         let is_first = from.is_none();
-        let mut rows = Vec::new();
+        let inner = &*self.client.inner;
         let list = List { newest: selection.newest, from, limit, ..selection.list() };
-        let next = self.append_entries(&mut rows, list, until).await?;
-        let totals = |date| self.client.balance_at(selection.account, date, selection.dates, until.left());
-        let (opening, closing) =
-            tokio::try_join!(totals(Some(selection.range.since.unwrap_or_default())), totals(selection.range.until))?;
-        // A payment may have arrived since the entries were read. So if this page has the period's newest entry, take
-        // the closing balance from that.
+        let [at_start, at_end] = [Some(selection.range.since.unwrap_or_default()), selection.range.until]
+            .map(|date| balance_list(selection.account, date, selection.dates));
+        let lists = [list.clone(), at_start.clone(), at_end.clone()];
+        let [entries, opening, closing] =
+            transaction::lists(inner, GroupId::NONE, lists, until.0).await.map_err(list_error)?;
+        let (pages, next) = self.finish_account_list(list, entries, until).await?;
+        let rows = entries_of(pages)?;
+        let (opening, closing) = tokio::try_join!(
+            finish_balance(inner, at_start, opening, until.0),
+            finish_balance(inner, at_end, closing, until.0)
+        )?;
+        // If that took further requests, a payment may have arrived in between. So if this page has the period's newest
+        // entry, take the closing balance from that.
         let newest = match selection.newest {
             true if is_first => rows.first(),
             false if next.is_none() => rows.last(),
@@ -232,9 +270,10 @@ impl Books {
         let statement = if let Some(position) = from {
             SortedStatement::resume(position, self.first_entries(selection.list(), position.entries(), until).await?)?
         } else {
-            let entries = self.all_entries(selection.list(), until).await?;
             let start = Some(selection.range.since.unwrap_or_default());
-            let opening = self.client.balance_at(selection.account, start, selection.dates, until.left()).await?;
+            let opening = self.client.balance_at(selection.account, start, selection.dates, until.left());
+            let (entries, opening) =
+                tokio::try_join!(self.all_entries(selection.list(), until), opening.map_err(list_error))?;
             SortedStatement::new(
                 PostedTotals { debits: opening.debits_posted, credits: opening.credits_posted },
                 entries,
@@ -267,26 +306,13 @@ impl Books {
         let mut rows = Vec::new();
         loop {
             list.limit = LIST_LIMIT.min(count - rows.len() as u32);
-            list.from = self.append_entries(&mut rows, list.clone(), until).await?;
+            let (pages, next) = self.read_account_list(list.clone(), until).await?;
+            rows.extend(entries_of(pages)?);
+            list.from = next;
             if list.from.is_none() || rows.len() >= count as usize {
                 return Ok(rows);
             }
         }
-    }
-
-    /// Adds a page of a list to `rows`, and returns the next cursor.
-    async fn append_entries(
-        &self,
-        rows: &mut Vec<StatementEntry>,
-        list: List,
-        until: CallDeadline,
-    ) -> Result<Option<ListCursor>, Error> {
-        let (pages, next) = self.read_account_list(list, until).await?;
-        for found in pages {
-            let ListedRows::Entries(found) = found else { return Err(unexpected_response()) };
-            rows.extend(found);
-        }
-        Ok(next)
     }
 
     /// Adds the names and texts to raw entries.

@@ -50,6 +50,16 @@ pub(crate) struct RequestedCut {
     cut: Timestamp,
 }
 
+/// The replica of a group that gets a request first.
+#[derive(Clone, Copy, PartialEq)]
+enum FirstReplica {
+    /// A stream is much work, which the leader is spared.
+    Follower,
+    /// One on a preferred node, even if it leads, because a list takes several requests in a row.
+    Preferred,
+    Leader,
+}
+
 /// A reader between two windows.
 pub(super) struct ReaderState {
     pub(super) reader: StreamReader,
@@ -127,7 +137,7 @@ impl Fetcher {
                     reading.unanswered = Some(requests.clone());
                     leader_rounds += u32::from(matches!(requests.first(), Some((_, StreamRequest::Leader(_)))));
                     // A follower that is still behind after one round may be partitioned, so ask the leaders then.
-                    let answers = self.ask_all(&requests, leader_rounds > 1).await?;
+                    let answers = self.ask_all(&requests, FirstReplica::Follower, leader_rounds > 1).await?;
                     reading.unanswered = None;
                     if reading.is_disconnected(&client) {
                         return Ok(None);
@@ -163,7 +173,7 @@ impl Fetcher {
         loop {
             let answers = match step {
                 ReaderStep::Ask(requests) if matches!(requests.first(), Some((_, StreamRequest::Replica(_)))) => {
-                    self.ask_all(&requests, false).await.ok()?
+                    self.ask_all(&requests, FirstReplica::Follower, false).await.ok()?
                 }
                 ReaderStep::Deliver(window) => return Some((reader, window)),
                 ReaderStep::Ask(_) | ReaderStep::Wait | ReaderStep::Remap => return None,
@@ -194,7 +204,7 @@ impl Fetcher {
                     leader_rounds += u32::from(matches!(requests.first(), Some((_, StreamRequest::Leader(_)))));
                     // After the cut and one advance, a follower that is still behind may be partitioned: ask the
                     // leaders.
-                    lister.on_answers(self.ask_all(&requests, leader_rounds > 2).await?)?
+                    lister.on_answers(self.ask_all(&requests, FirstReplica::Preferred, leader_rounds > 2).await?)?
                 }
                 ListStep::Remap => {
                     leader_rounds += 1;
@@ -210,13 +220,14 @@ impl Fetcher {
     async fn ask_all(
         &mut self,
         requests: &[(GroupId, StreamRequest)],
-        prefers_leaders: bool,
+        first: FirstReplica,
+        suspects_followers: bool,
     ) -> Result<Vec<Option<Response>>, ChangesError> {
         self.awaited = requests.iter().map(|(group, _)| *group).collect();
         let inner = &*self.client.inner;
         let awaited = std::sync::Mutex::new(&mut self.awaited);
         let pending = requests.iter().map(|(group, request)| async {
-            let answer = ask(inner, *group, request, prefers_leaders).await;
+            let answer = ask(inner, *group, request, first, suspects_followers).await;
             if let (Ok(Some(_)), Ok(mut awaited)) = (&answer, awaited.lock()) {
                 awaited.retain(|other| *other != *group);
             }
@@ -241,7 +252,8 @@ impl Fetcher {
             let requests: Vec<_> =
                 data_groups(&client.inner).into_iter().map(|group| (group, request.clone())).collect();
             let now = |answer| if let Some(Response::Cut(CutAnswer::Now(now))) = answer { Some(now) } else { None };
-            let positions: Vec<_> = self.ask_all(&requests, true).await?.into_iter().filter_map(now).collect();
+            let positions: Vec<_> =
+                self.ask_all(&requests, FirstReplica::Leader, false).await?.into_iter().filter_map(now).collect();
             if let Some(cut) = cut_after(positions.iter(), client.inner.router.map().map.owners.len()) {
                 *cached = Some(RequestedCut { requested_at, cut });
                 return Ok(cut);
@@ -324,7 +336,8 @@ async fn report_unreadable_row(client: &Client, error: StreamError) -> ChangesEr
     let call = ChangesCall::Rows(RowsRequest::report_unreadable(row.at.timestamp));
     if let Some(group) = data_groups(inner).first() {
         // Best effort: the consumer gets the error even if no node gets the report.
-        let _ = ask_any_replica(inner, *group, &call, false, Some(Instant::now() + REPORT_TIMEOUT)).await;
+        let _ =
+            ask_any_replica(inner, *group, &call, FirstReplica::Follower, Some(Instant::now() + REPORT_TIMEOUT)).await;
     }
     ChangesError::Unreadable { after: ChangeCursor::after(client.cluster(), &row), row }
 }
@@ -339,13 +352,15 @@ async fn ask(
     inner: &Inner,
     group: GroupId,
     request: &StreamRequest,
-    prefers_leader: bool,
+    first: FirstReplica,
+    suspects_followers: bool,
 ) -> Result<Option<Response>, ChangesError> {
     let until = Some(Instant::now() + GROUP_TIMEOUT);
     match request {
         StreamRequest::Replica(call) => {
-            let prefers_leader = prefers_leader && matches!(call, ChangesCall::Watermark(_));
-            Ok(ask_any_replica(inner, group, call, prefers_leader, until).await?.map(Response::Changes))
+            let needs_leader = suspects_followers && matches!(call, ChangesCall::Watermark(_));
+            let first = if needs_leader { FirstReplica::Leader } else { first };
+            Ok(ask_any_replica(inner, group, call, first, until).await?.map(Response::Changes))
         }
         StreamRequest::Leader(request) => {
             match cut::ask(inner, &inner.router.route([]), group, request.clone(), Some, until).await {
@@ -360,19 +375,22 @@ async fn ask(
     }
 }
 
-/// Asks the replicas of a group in turn: the followers first, or the leader.
+/// Asks the replicas of a group in turn.
 async fn ask_any_replica(
     inner: &Inner,
     group: GroupId,
     call: &ChangesCall,
-    prefers_leader: bool,
+    first: FirstReplica,
     until: Option<Instant>,
 ) -> Result<Option<ChangesAnswer>, ChangesError> {
     let mut backoff = Backoff::for_requests();
     while until.is_none_or(|until| Instant::now() < until) {
         let mut nodes = replicas::read_order(inner, group);
         let leader = inner.router.next_node(group, |_| false);
-        nodes.sort_by_key(|node| (Some(*node) == leader) != prefers_leader);
+        nodes.sort_by_key(|node| (Some(*node) == leader) != (first == FirstReplica::Leader));
+        if first == FirstReplica::Preferred {
+            nodes.sort_by_key(|node| !inner.preferred_nodes.contains(node));
+        }
         inner.router.sort_responsive_first(&mut nodes);
         if nodes.is_empty() {
             break;
@@ -408,8 +426,14 @@ pub(super) async fn ask_until_deadline(
     loop {
         let group = group(inner);
         let soon = Instant::now() + GROUP_TIMEOUT;
-        if let Some(answer) =
-            ask_any_replica(inner, group, call, false, Some(until.map_or(soon, |until| until.min(soon)))).await?
+        if let Some(answer) = ask_any_replica(
+            inner,
+            group,
+            call,
+            FirstReplica::Follower,
+            Some(until.map_or(soon, |until| until.min(soon))),
+        )
+        .await?
         {
             return Ok(answer);
         }

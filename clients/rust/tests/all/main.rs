@@ -11,6 +11,7 @@ mod fake;
 mod growth;
 mod hanging;
 mod levels;
+mod local_reads;
 mod moves;
 mod outages;
 mod reports;
