@@ -6,6 +6,9 @@
 //! of each other, if that is a majority of the members. So a minority of wrong clocks has no effect. If two of three
 //! clocks are an hour apart, there may be no agreement.
 //!
+//! A reading is only as precise as its round trip is short. One that is less precise than the tolerance counts only if
+//! the replica's responses stay that slow, as on a long link, and not after a single pause.
+//!
 //! **Without agreement** the date continues from its last value with the leader's monotonic clock. **It never goes
 //! back**: each leader ensures this for its own proposals, and the ledger ensures it across leaders. If a majority was
 //! ahead and is corrected, the date runs at half speed until the clocks have caught up, so holds still expire.
@@ -26,7 +29,10 @@ use crate::role::Event;
 
 /// Maximum difference between clocks that agree. Enough for a leap second that only some clocks smear.
 const TOLERANCE: Span = Span::from_millis(1_000);
-/// Minimum time for which a reading is valid.
+/// The longest round trip of a reading. Its middle is then off by at most [`TOLERANCE`], so it makes no correct clock
+/// look wrong.
+const MAX_ROUND_TRIP: Span = Span(2 * TOLERANCE.0);
+/// Minimum time for which a reading is valid, from its arrival.
 const LIFETIME: Span = Span::from_millis(2_000);
 /// Minimum time after a comparison of the clocks for which the leader's monotonic clock alone may advance the date.
 const MONOTONIC_TRUST: Span = Span::from_millis(250);
@@ -93,6 +99,8 @@ pub(super) struct GroupClock {
     // The start times of the latest rounds of heartbeats to all.
     rounds: VecDeque<(u64, Time)>,
     readings: BTreeMap<ReplicaId, ClockReading>,
+    // Since when all responses of a replica have taken longer than the tolerance.
+    slow_since: BTreeMap<ReplicaId, Time>,
     // The agreed difference between the date and the monotonic clock.
     offset: Option<i128>,
     // Whether the clocks have agreed at any time since the election.
@@ -179,8 +187,15 @@ impl GroupClock {
         let new = ClockReading::new(clock, asked, now);
         let known = self.readings.get(&replica).filter(|known| now < known.at + REPLACED_AFTER);
         let is_better = known.is_none_or(|known| new.width() <= known.width());
-        // A reading less precise than the tolerance is useless.
-        let counts = is_better && new.width() <= i128::from(TOLERANCE.0);
+        let round_trip = now.since(asked);
+        let is_usable = if round_trip <= TOLERANCE {
+            self.slow_since.remove(&replica);
+            true
+        } else {
+            let slow_since = *self.slow_since.entry(replica).or_insert(now);
+            round_trip <= MAX_ROUND_TRIP && now >= slow_since + REPLACED_AFTER
+        };
+        let counts = is_better && is_usable;
         if counts {
             self.readings.insert(replica, new);
         }
@@ -388,6 +403,31 @@ mod tests {
         common.now = common.now + LIFETIME;
         clocks.update_offset(&common);
         assert!(clocks.offset.is_none() && clocks.readings.is_empty());
+    }
+
+    /// The error of the agreed date after a second in which a follower's responses took `round_trip`. Its clock is
+    /// ahead by `difference`, and the third member is down.
+    fn agreed_with_distant_clock(round_trip: Span, difference: Span) -> Option<u64> {
+        let (mut clocks, mut common) = clocks(&[], 3);
+        let wall_clock = |at: Time| NOW + Span(at.0);
+        for _ in 0..10 {
+            let now = common.now + Span::from_millis(100);
+            common.now = now;
+            clocks.add_reading(ReplicaId(1), wall_clock(now), now, now);
+            let distant = wall_clock(now - Span(round_trip.0 / 2)) + difference;
+            clocks.add_reading(ReplicaId(2), distant, now - round_trip, now);
+            clocks.update_offset(&common);
+        }
+        clocks.offset.map(|_| clocks.date(common.now).0.abs_diff(wall_clock(common.now).0))
+    }
+
+    #[test]
+    fn clocks_are_compared_over_a_long_link() {
+        let round_trip = Span::from_millis(1_100);
+        assert_eq!(agreed_with_distant_clock(round_trip, Span(0)), Some(0));
+        assert_eq!(agreed_with_distant_clock(round_trip, Span::from_millis(1_600)), None);
+        assert_eq!(agreed_with_distant_clock(MAX_ROUND_TRIP, Span(0)), Some(0));
+        assert_eq!(agreed_with_distant_clock(Span(MAX_ROUND_TRIP.0 + 1), Span(0)), None);
     }
 
     #[test]

@@ -346,7 +346,7 @@ impl LeaderStatus {
     pub fn lack_of_date(&self) -> Option<String> {
         let status = self.clocks.as_ref().filter(|status| self.phase == LeaderPhase::Serving && status.date.0 == 0)?;
         let clocks = match &status.clocks[..] {
-            [] | [_] => "too few nodes respond within a second".to_owned(),
+            [] | [_] => "too few nodes respond within two seconds".to_owned(),
             all => describe_clocks(all.iter()),
         };
         Some(format!("refuses writes, because its clocks have never agreed: {clocks}"))
