@@ -8,6 +8,8 @@ use crate::time::Span;
 /// The longest timeout that measurements and backoff lead to. It suffices for a round trip and two syncs of 2 s each.
 /// With a higher limit, one hung disk or lost link would delay the retries after its end for longer.
 pub const MAX_TIMEOUT: Span = Span::from_millis(8_000);
+/// The largest [`DelayEstimate::allowance`].
+pub const MAX_ALLOWANCE: Span = Span::from_millis(2_000);
 
 /// A moving average of a delay and of its deviation, and the backoff since the last measurement.
 ///
@@ -58,6 +60,12 @@ impl DelayEstimate {
     pub fn upper_bound(&self) -> Span {
         let mean = self.mean.unwrap_or_default().0;
         Span(mean + (4 * self.deviation.0).max(mean / 2)).min(MAX_TIMEOUT)
+    }
+
+    /// The time to add to a timeout that suits a fast network: the [upper bound](Self::upper_bound), up to
+    /// [`MAX_ALLOWANCE`]. This is for a delay that is rarely measured, where one outlier would count for a long time.
+    pub fn allowance(&self) -> Span {
+        self.upper_bound().min(MAX_ALLOWANCE)
     }
 
     /// How long to wait for an answer: the [upper bound](Self::upper_bound) or `floor`, whichever is longer, doubled

@@ -79,7 +79,7 @@ impl BundleQueue {
         let has_time = self.waits_until.is_none_or(|until| cx.now < until);
         let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
         if waits && self.waits_until.is_none() {
-            self.waits_until = Some(cx.now + cx.shared.inquire_after);
+            self.waits_until = Some(cx.now + cx.shared.inquiry_wait(target, 1));
             peers.add([target], cx.now + cx.shared.probe_after);
             cx.send(target, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..Probe::default() }));
         } else if !waits && self.waits_until.take().is_some() {

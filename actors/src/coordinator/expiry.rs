@@ -11,7 +11,7 @@ use super::serving::{ServingCoordinator, Waiters, home_generation};
 use crate::role::Event;
 use crate::two_phase_commit::role::Context;
 
-/// Maximum duration of one attempt.
+/// Maximum duration of one attempt. With round trips and syncs of 1 s each, its votes take up to 4 s.
 pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(5_000);
 /// Maximum number of attempts, until the ledger reports the transfer again.
 pub(super) const MAX_EXPIRY_ATTEMPTS: u32 = 10;

@@ -29,6 +29,13 @@ struct Peer {
     if_new_leader: Time,
     // Where the current round continues after the next response.
     next: Option<ProbeCursor>,
+    last_probe: Option<SentProbe>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SentProbe {
+    node: NodeId,
+    at: Time,
 }
 
 /// A position in a round: first the undecided transactions, then the decisions, each from the end of their table. A
@@ -48,8 +55,14 @@ impl Peers {
     /// until then.
     pub(super) fn add(&mut self, groups: impl IntoIterator<Item = GroupId>, due: Time) {
         for group in groups {
-            let new =
-                || Peer { load: 0, if_silent: due, at_latest: due + INTERVAL, if_new_leader: Time(0), next: None };
+            let new = || Peer {
+                load: 0,
+                if_silent: due,
+                at_latest: due + INTERVAL,
+                if_new_leader: Time(0),
+                next: None,
+                last_probe: None,
+            };
             let peer = self.0.entry(group).or_insert_with(new);
             if peer.load == 0 {
                 *peer = new();
@@ -105,6 +118,7 @@ impl Peers {
     pub(super) fn on_link_lost(&mut self, node: NodeId, cx: &Context<'_>) {
         let groups = self.0.iter_mut().filter(|(group, _)| cx.shared.leaders.has_asked(**group, node));
         for (_, peer) in groups {
+            peer.last_probe = None;
             peer.at_latest = cx.now;
         }
     }
@@ -114,16 +128,23 @@ impl Peers {
         self.0.values().filter(|peer| peer.load > 0).map(|peer| peer.if_silent.min(peer.at_latest)).min()
     }
 
-    /// Begins the rounds that are due; returns their groups.
-    pub(super) fn begin_rounds(&mut self, now: Time) -> Vec<GroupId> {
-        let is_due = |peer: &Peer| peer.load > 0 && peer.if_silent.min(peer.at_latest) <= now;
-        let due = self.0.iter_mut().filter(|(_, peer)| is_due(peer));
-        due.map(|(group, peer)| {
-            peer.at_latest = now + INTERVAL;
+    /// Begins the rounds that are due; returns their groups. A round waits while the last probe may be on its way,
+    /// because both replies would name the same missing messages, and each would have them sent again.
+    pub(super) fn begin_rounds(&mut self, cx: &Context<'_>) -> Vec<GroupId> {
+        let is_due = |peer: &Peer| peer.load > 0 && peer.if_silent.min(peer.at_latest) <= cx.now;
+        let mut begun = Vec::new();
+        for (group, peer) in self.0.iter_mut().filter(|(_, peer)| is_due(peer)) {
+            let until = peer.last_probe.and_then(|probe| cx.shared.leaders.awaited_until(*group, probe.node, probe.at));
+            if let Some(until) = until.filter(|until| cx.now < *until) {
+                peer.if_silent = until;
+                peer.at_latest = until;
+                continue;
+            }
+            peer.at_latest = cx.now + INTERVAL;
             peer.next = Some(ProbeCursor::FIRST);
-            *group
-        })
-        .collect()
+            begun.push(*group);
+        }
+        begun
     }
 
     /// Where the round of a group continues; `None` if it has ended.
@@ -135,6 +156,7 @@ impl Peers {
     pub(super) fn on_probe_sent(&mut self, group: GroupId, next: Option<ProbeCursor>, cx: &Context<'_>) {
         if let Some(peer) = self.0.get_mut(&group) {
             peer.next = next;
+            peer.last_probe = cx.shared.leaders.last_contact(group).map(|node| SentProbe { node, at: cx.now });
             peer.if_silent = cx.now + cx.shared.probe_after;
         }
     }

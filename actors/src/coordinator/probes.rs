@@ -31,7 +31,7 @@ impl ServingCoordinator {
         if self.peers.deadline().is_none_or(|due| due > cx.now) {
             return;
         }
-        for group in self.peers.begin_rounds(cx.now) {
+        for group in self.peers.begin_rounds(cx) {
             cx.effects.timer(Timer::CoordinatorProbe);
             self.send_probe(group, cx);
         }
@@ -44,8 +44,8 @@ impl ServingCoordinator {
         if cursor == ProbeCursor::FIRST {
             probe.bundles = self.bundles.owed(group);
         }
-        self.peers.on_probe_sent(group, next, cx);
         cx.send(group, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..probe }));
+        self.peers.on_probe_sent(group, next, cx);
     }
 
     /// Handles the response to a probe: sends again what is missing, and continues the round.

@@ -8,7 +8,7 @@ use drachma_protocol::message::address::Address;
 use drachma_protocol::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
 use drachma_protocol::message::txn::{BundleEnded, BundleVote, TxnMessage};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Span, Time};
+use drachma_protocol::time::Time;
 
 use super::{ACTIVE_COORDINATOR_FACTOR, APPLY_TIMEOUT_FACTOR, DOUBLINGS};
 use crate::role::Timer;
@@ -39,8 +39,14 @@ struct BundleState {
 }
 
 impl BundleState {
-    fn new(node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> BundleState {
-        BundleState { node, vote, since: cx.now, due: cx.now + cx.shared.inquire_after, ..BundleState::default() }
+    fn new(home: GroupId, node: Option<NodeId>, vote: Option<BundleVote>, cx: &Context<'_>) -> BundleState {
+        BundleState {
+            node,
+            vote,
+            since: cx.now,
+            due: cx.now + cx.shared.inquiry_wait(home, 1),
+            ..BundleState::default()
+        }
     }
 
     /// Records the leader of the bundle's home. Returns whether it may lack the vote: it is another node, or `node` was
@@ -61,7 +67,8 @@ impl BundleState {
 impl ParticipantBundles {
     /// Takes over the bundles of the previous leader.
     pub(super) fn recover(&mut self, prepared: Vec<PreparedBundle>, cx: &Context<'_>) {
-        let entry = |PreparedBundle { bundle, vote }| (bundle.id, BundleState::new(None, Some(vote), cx));
+        let entry =
+            |PreparedBundle { bundle, vote }| (bundle.id, BundleState::new(bundle.id.home, None, Some(vote), cx));
         self.entries = prepared.into_iter().map(entry).collect();
     }
 
@@ -80,7 +87,7 @@ impl ParticipantBundles {
             }
         } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.reserve.pressure().is_full() {
             // Further ones are dropped. The coordinator finds out when it probes.
-            self.entries.insert(bundle.id, BundleState::new(Some(from.node), None, cx));
+            self.entries.insert(bundle.id, BundleState::new(from.group, Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));
         }
     }
@@ -93,7 +100,8 @@ impl ParticipantBundles {
     }
 
     pub(super) fn on_end(&mut self, from: Address, end: BundleEnd, cx: &Context<'_>) {
-        let entry = self.entries.entry(end.id).or_insert_with(|| BundleState::new(Some(from.node), None, cx));
+        let entry =
+            self.entries.entry(end.id).or_insert_with(|| BundleState::new(from.group, Some(from.node), None, cx));
         entry.node = Some(from.node);
         if !entry.ending {
             entry.ending = true;
@@ -129,7 +137,7 @@ impl ParticipantBundles {
 
     pub(super) fn on_voted(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
         let id = vote.id;
-        let entry = self.entries.entry(id).or_insert_with(|| BundleState::new(None, None, cx));
+        let entry = self.entries.entry(id).or_insert_with(|| BundleState::new(id.home, None, None, cx));
         entry.vote = Some(vote);
         entry.send_vote(cx);
         if planted!(Bug::VotesForgotten => entry.vote.iter().any(|vote| !vote.refused.is_empty()), else false) {
@@ -166,12 +174,11 @@ impl ParticipantBundles {
     /// Asks the homes of bundles that have been in doubt for long, by repeating the votes.
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
         let interval = cx.shared.inquire_after;
-        let apply_timeout = Span(interval.0 * APPLY_TIMEOUT_FACTOR);
         self.entries.retain(|id, entry| {
             if entry.due > cx.now {
                 return true;
             }
-            let apply_deadline = entry.since + apply_timeout;
+            let apply_deadline = entry.since + cx.shared.inquiry_wait(id.home, APPLY_TIMEOUT_FACTOR);
             if (entry.ending || entry.vote.is_none()) && cx.now < apply_deadline {
                 entry.due = apply_deadline; // It is in the log, which may be long.
                 return true;
@@ -180,7 +187,7 @@ impl ParticipantBundles {
                 cx.effects.timer(Timer::ParticipantDrop);
                 return false; // If the message is repeated, it is proposed again, and the ledger responds.
             }
-            let later = entry.since + Span(interval.0 * ACTIVE_COORDINATOR_FACTOR);
+            let later = entry.since + cx.shared.inquiry_wait(id.home, ACTIVE_COORDINATOR_FACTOR);
             if !entry.ending
                 && cx.now < later
                 && cx.shared.leaders.is_active_leader(id.home, entry.node, interval, cx.now)
@@ -192,7 +199,7 @@ impl ParticipantBundles {
             cx.effects.timer(Timer::ParticipantInquire);
             entry.node = cx.shared.leaders.inquire_at(id.home, entry.inquiries, entry.since);
             entry.awaited = entry.node;
-            entry.due = cx.now + Span(interval.0 << entry.inquiries.min(DOUBLINGS));
+            entry.due = cx.now + cx.shared.inquiry_wait(id.home, 1 << entry.inquiries.min(DOUBLINGS));
             entry.ending = false;
             entry.inquiries = entry.inquiries.saturating_add(1);
             entry.since = cx.now;

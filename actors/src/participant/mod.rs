@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 use drachma_ledger::collections::{DenseMap, dense_map};
 use drachma_ledger::output::{InDoubt, TxnOutput};
-use drachma_protocol::ids::{Attempt, NodeId, TxnId};
+use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
 use drachma_protocol::message::step_batch::StepBatchReply;
@@ -28,7 +28,7 @@ use drachma_protocol::message::txn::{
 };
 use drachma_protocol::model::Action;
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Moment, Span, Time};
+use drachma_protocol::time::{Moment, Time};
 
 use crate::role::local::Serve;
 use crate::role::{Event, RoleSummary, Timer};
@@ -101,7 +101,8 @@ impl ServingParticipant {
     fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
         let InDoubt { txn, attempt, since, waiting, has_values } = record;
         let vote = (!waiting).then_some(OwnVote { kind: VoteKind::Yes, counter, at: since });
-        let before = self.insert((txn, attempt), OpenAttempt { vote, has_values, ..OpenAttempt::new(None, cx) });
+        let before =
+            self.insert((txn, attempt), OpenAttempt { vote, has_values, ..OpenAttempt::new(attempt.home, None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
 
@@ -155,11 +156,11 @@ impl ServingParticipant {
             // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
             // coordinator that releases need.
             let vote = Some(OwnVote { kind: VoteKind::Expired, counter: prepare.age.counter, at: Moment::default() });
-            return OpenAttempt { vote, ..OpenAttempt::new(Some(from.node), cx) }.send_vote(key, cx);
+            return OpenAttempt { vote, ..OpenAttempt::new(from.group, Some(from.node), cx) }.send_vote(key, cx);
         }
 
         // The vote is sent when this proposal is applied, not now: a new leader would not know of it yet.
-        let entry = OpenAttempt::new(Some(from.node), cx);
+        let entry = OpenAttempt::new(from.group, Some(from.node), cx);
         let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, prepare.age, cx), else entry);
         self.insert(key, entry);
         self.proposals.push(Command::Prepare(prepare));
@@ -184,7 +185,7 @@ impl ServingParticipant {
                 entry.since = cx.now;
             }
             None => {
-                self.insert(key, OpenAttempt { resolving: true, ..OpenAttempt::new(Some(from.node), cx) });
+                self.insert(key, OpenAttempt { resolving: true, ..OpenAttempt::new(from.group, Some(from.node), cx) });
             }
         }
         self.proposals.push(Command::Resolve(resolve));
@@ -252,7 +253,7 @@ impl ServingParticipant {
         let (_, Attempt { home, .. }) = key;
         let interval = cx.shared.inquire_after;
         // The decision is in the log, which may be long.
-        let apply_deadline = entry.since + Span(interval.0 * APPLY_TIMEOUT_FACTOR);
+        let apply_deadline = entry.since + cx.shared.inquiry_wait(home, APPLY_TIMEOUT_FACTOR);
         if entry.resolving && cx.now < apply_deadline {
             return self.set_timer(key, apply_deadline);
         }
@@ -266,7 +267,7 @@ impl ServingParticipant {
             return;
         }
 
-        let later = entry.since + Span(interval.0 * ACTIVE_COORDINATOR_FACTOR);
+        let later = entry.since + cx.shared.inquiry_wait(home, ACTIVE_COORDINATOR_FACTOR);
         if cx.now < later && cx.shared.leaders.is_active_leader(home, entry.node, interval, cx.now) {
             return self.set_timer(key, later);
         }
@@ -275,7 +276,7 @@ impl ServingParticipant {
         entry.resolving = false;
         let node = cx.shared.leaders.inquire_at(home, entry.inquiries, entry.since);
         planted!(Bug::NeverAsks => return self.set_timer(key, cx.now + cx.shared.inquire_after), else {});
-        let due = cx.now + Span(interval.0 << entry.inquiries.min(DOUBLINGS));
+        let due = cx.now + cx.shared.inquiry_wait(home, 1 << entry.inquiries.min(DOUBLINGS));
         entry.inquiries = entry.inquiries.saturating_add(1);
         entry.since = cx.now;
         entry.awaited = node;
@@ -338,7 +339,7 @@ impl ServingRole for ServingParticipant {
             TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home != cx.shared.me.group => {
                 let key = (txn, attempt);
                 if !self.attempts.contains_key(&key) {
-                    self.insert(key, OpenAttempt::new(None, cx));
+                    self.insert(key, OpenAttempt::new(attempt.home, None, cx));
                 }
                 let Some(entry) = self.attempts.get_mut(&key) else { return };
                 entry.vote = Some(OwnVote { kind: vote, counter, at });
@@ -462,8 +463,8 @@ impl ServingRole for ServingParticipant {
 }
 
 impl OpenAttempt {
-    fn new(node: Option<NodeId>, cx: &Context<'_>) -> OpenAttempt {
-        let due = cx.now + cx.shared.inquire_after;
+    fn new(home: GroupId, node: Option<NodeId>, cx: &Context<'_>) -> OpenAttempt {
+        let due = cx.now + cx.shared.inquiry_wait(home, 1);
         OpenAttempt { node, since: cx.now, due, ..OpenAttempt::default() }
     }
 

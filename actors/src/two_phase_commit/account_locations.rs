@@ -76,7 +76,8 @@ impl Context<'_> {
         for (group, missing) in self.shared.locations.missing.iter_mut().filter(|(_, missing)| missing.due <= now) {
             due.push((*group, missing.tries, missing.shards.clone()));
             missing.asked.clone_from(&missing.shards);
-            missing.due = now + Span(FIRST_PAUSE.0 << missing.tries.min(DOUBLINGS));
+            missing.due =
+                now + Span(FIRST_PAUSE.0 << missing.tries.min(DOUBLINGS)) + self.shared.leaders.allowance(*group);
             missing.tries = missing.tries.wrapping_add(1);
         }
         for (group, tries, shards) in due {

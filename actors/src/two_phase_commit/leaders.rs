@@ -48,13 +48,13 @@ struct Contact {
 /// Otherwise two nodes that consider each other the leader, or that name an unreachable one, could keep us resending
 /// forever.
 const RESEND_INTERVAL: Span = Span::from_millis(5);
-/// A group that has not responded for longer counts as not responding.
+/// A group that has not responded for longer, plus a round trip, counts as not responding.
 const RECENT: Span = Span::from_millis(1_000);
 /// How often [`RESEND_INTERVAL`] doubles.
 const DOUBLINGS: u32 = 6;
 
 impl LeaderTracker {
-    /// A group that has not responded for `timeout` is contacted at another node.
+    /// A group that has not responded for `timeout` and two round trips is contacted at another node.
     pub(crate) fn new(routes: Routes, timeout: Span, paths: Paths) -> LeaderTracker {
         let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
         LeaderTracker {
@@ -98,14 +98,42 @@ impl LeaderTracker {
         self.closed.contains(&group)
     }
 
+    /// The time to allow for a round trip to a group's probable leader; zero on a fast network.
+    pub(crate) fn allowance(&self, group: GroupId) -> Span {
+        if !self.paths.has_distant_nodes() {
+            return Span(0);
+        }
+        self.routes.target(group).map_or(Span(0), |node| self.paths.allowance(node))
+    }
+
+    /// How long a group may be silent before another node is contacted. It allows for a redirection, and for the
+    /// leader's response after it.
+    fn timeout(&self, group: GroupId) -> Span {
+        Span(self.timeout.0 + 2 * self.allowance(group).0)
+    }
+
+    /// Until when the response to a message that went to `node` at `sent` may still be on its way. `None` if the group
+    /// now has another probable leader, or a short round trip.
+    pub(crate) fn awaited_until(&self, group: GroupId, node: NodeId, sent: Time) -> Option<Time> {
+        let is_distant = self.allowance(group) > Span(0) && self.routes.target(group) == Some(node);
+        // After two such waits in vain, the next message goes to another node.
+        is_distant.then(|| sent + Span(self.timeout(group).0.div_ceil(2)))
+    }
+
+    /// The node of a group that was contacted last.
+    pub(crate) fn last_contact(&self, group: GroupId) -> Option<NodeId> {
+        self.contacts.get(&group)?.last
+    }
+
     /// The node to send a message to; `None` if the group is unknown. A response is expected from now on. If the group
     /// has not responded for too long, this selects another node, for any message: a single transaction may end before
     /// `timeout` does, and the next one would contact the same silent node. A node that was named meanwhile and not
     /// contacted yet comes first.
     pub(crate) fn next_contact(&mut self, group: GroupId, now: Time) -> Option<NodeId> {
+        let timeout = self.timeout(group);
         let contact = self.contacts.entry(group).or_default();
         let asked = *contact.asked.get_or_insert(now);
-        if now.since(asked) >= self.timeout {
+        if now.since(asked) >= timeout {
             contact.asked = Some(now);
             contact.timed_out = true;
             if contact.last == self.routes.target(group) {
@@ -169,20 +197,21 @@ impl LeaderTracker {
         before.is_some_and(|(before, _)| before != node)
     }
 
-    /// Whether this node was the last one to speak for the group, less than `timeout` ago.
+    /// Whether this node was the last one to speak for the group, less than `timeout` and a round trip ago.
     pub(crate) fn is_active_leader(&self, group: GroupId, node: Option<NodeId>, timeout: Span, now: Time) -> bool {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
-        heard.is_some_and(|(speaker, at)| Some(speaker) == node && now.since(at) < timeout)
+        heard.is_some_and(|(speaker, at)| Some(speaker) == node && now < at + timeout + self.allowance(group))
     }
 
     /// Whether the group has responded recently. The answers in place of a closed one always come.
     pub(crate) fn responds(&self, group: GroupId, now: Time) -> bool {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
-        self.is_closed(group) || (heard.is_some_and(|(_, at)| now.since(at) <= RECENT) && !self.unavailable(group))
+        let is_recent = heard.is_some_and(|(_, at)| now <= at + RECENT + self.allowance(group));
+        self.is_closed(group) || (is_recent && !self.unavailable(group))
     }
 
     pub(crate) fn has_asked(&self, group: GroupId, node: NodeId) -> bool {
-        self.contacts.get(&group).is_some_and(|contact| contact.last == Some(node))
+        self.last_contact(group) == Some(node)
     }
 
     /// Records that a node does not lead its group. Returns whether everything that waits for the group should be
@@ -194,8 +223,10 @@ impl LeaderTracker {
         if self.routes.nodes(redirect.group).is_empty() {
             return false;
         }
+        let timeout = self.timeout(redirect.group);
+        let allowance = self.paths.allowance(from);
         let contact = self.contacts.entry(redirect.group).or_default();
-        let timed_out = contact.asked.is_some_and(|asked| now.since(asked) >= self.timeout);
+        let timed_out = contact.asked.is_some_and(|asked| now.since(asked) >= timeout);
         let timed_out = std::mem::take(&mut contact.timed_out) || timed_out;
         let mut hint = redirect.leader;
         if timed_out {
@@ -210,7 +241,7 @@ impl LeaderTracker {
         if now < contact.next_resend {
             return false;
         }
-        contact.next_resend = now + Span(RESEND_INTERVAL.0 << contact.resends.min(DOUBLINGS));
+        contact.next_resend = now + Span(RESEND_INTERVAL.0 << contact.resends.min(DOUBLINGS)) + allowance;
         contact.resends += 1;
         true
     }

@@ -174,7 +174,8 @@ pub struct TxnConfig {
     /// How long a group that owes the coordinator a response may be silent before it is probed.
     pub probe_after: Span,
     /// How long a transaction may be in doubt before the participant asks the coordinator's group. And how long the
-    /// coordinator keeps transfers for a silent group, before they continue without a bundle.
+    /// coordinator keeps transfers for a silent group, before they continue without a bundle. Long round trips
+    /// are added to this, and to `ping_after`.
     pub inquire_after: Span,
     /// How long a node of another group may leave messages unanswered before the path to it is tested, and a relay is
     /// sought. With `None`, messages always take the direct link.

@@ -10,11 +10,15 @@
 //! first one selects the path. While a relay is in use, pings also take the direct link, and a response to one of these
 //! ends the detour.
 //!
+//! A response also measures the round trip, which prolongs the waits of two-phase commit. A node that is distant enough
+//! for that to matter always gets pings, because its responses are late.
+//!
 //! Pings only accompany other messages, so there is no timer, and an idle role sends nothing. Safety does not depend on
 //! any of this: a change of the path loses or reorders messages, as the network may.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::Address;
@@ -29,6 +33,10 @@ use crate::role::Event;
 const MAX_MISSED_ROUNDS: u32 = 3;
 /// How often the interval between such rounds doubles.
 const DOUBLINGS: u32 = 4;
+/// A shorter round trip prolongs no wait.
+const SHORT_ROUND_TRIP: Span = Span::from_millis(25);
+/// Interval between pings to a distant node, so that the waits shrink again when it becomes quick.
+const MEASURE_INTERVAL: Span = Span::from_millis(250);
 
 /// The paths to the nodes of other groups.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +46,14 @@ pub(crate) struct Paths {
     // The nodes to which there is no connection.
     down: BTreeSet<NodeId>,
     paths: BTreeMap<(GroupId, NodeId), Path>,
+    // The nodes whose last round trip was not short.
+    distant: BTreeMap<NodeId, DistantNode>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct DistantNode {
+    round_trip: DelayEstimate,
+    next_measurement: Time,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -70,6 +86,33 @@ impl Paths {
         !self.down.contains(&node) || self.paths.iter().any(|((_, to), path)| *to == node && path.relay.is_some())
     }
 
+    /// Whether any node has a long round trip.
+    pub(crate) fn has_distant_nodes(&self) -> bool {
+        !self.distant.is_empty()
+    }
+
+    /// The time to allow for a round trip to a node; zero if it is short or unknown.
+    pub(crate) fn allowance(&self, node: NodeId) -> Span {
+        self.distant.get(&node).map_or(Span(0), |distant| distant.round_trip.allowance())
+    }
+
+    fn record_round_trip(&mut self, node: NodeId, round_trip: Span) {
+        if round_trip < SHORT_ROUND_TRIP {
+            // The earlier measurements were of a pause that is over.
+            self.distant.remove(&node);
+        } else {
+            self.distant.entry(node).or_default().round_trip.record(round_trip);
+        }
+    }
+
+    /// Whether it is time to measure the round trip to a node again. The caller then does so.
+    fn take_measurement_turn(&mut self, node: NodeId, now: Time) -> bool {
+        let due = self.distant.get_mut(&node).filter(|distant| distant.next_measurement <= now);
+        let Some(distant) = due else { return false };
+        distant.next_measurement = now + MEASURE_INTERVAL;
+        true
+    }
+
     /// Records that a connection was made or lost. Returns the nodes that have lost their relay with it.
     pub(crate) fn link(&mut self, node: NodeId, up: bool) -> Vec<NodeId> {
         if up {
@@ -77,6 +120,7 @@ impl Paths {
             return Vec::new();
         }
         self.down.insert(node);
+        self.distant.remove(&node);
         let mut affected = Vec::new();
         for ((_, to), path) in &mut self.paths {
             if path.relay.is_some_and(|relay| relay.node == node) {
@@ -109,6 +153,9 @@ impl Context<'_> {
         path.unanswered.get_or_insert(self.now);
         let relay = path.relay;
         self.transmit(relay, to, message);
+        if self.shared.leaders.paths.take_measurement_turn(to.node, self.now) {
+            self.transmit(relay, to, self.new_ping());
+        }
         self.check_path(to);
         if !self.shared.leaders.paths.down.is_empty() {
             // Look for relays to the group's disconnected voters. Any of them may lead, or be needed to see that the
@@ -125,7 +172,7 @@ impl Context<'_> {
     pub(crate) fn check_path(&mut self, to: Address) {
         let paths = &self.shared.leaders.paths;
         let Some((path, ping_after)) = paths.paths.get(&(to.group, to.node)).zip(paths.ping_after) else { return };
-        let is_silent = path.unanswered.is_some_and(|since| self.now.since(since) >= ping_after);
+        let is_silent = path.unanswered.is_some_and(|since| self.now >= since + ping_after + paths.allowance(to.node));
         if is_silent || path.relay.is_some() || path.misses > 0 {
             self.ping(to, DirectLink::Doubted);
         }
@@ -138,18 +185,23 @@ impl Context<'_> {
         }
     }
 
+    fn new_ping(&self) -> TxnMessage {
+        TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: false, sent_at: self.now })
+    }
+
     /// Begins a round of pings, unless the last one is too recent.
     fn ping(&mut self, to: Address, link: DirectLink) {
         let paths = &mut self.shared.leaders.paths;
         let Some(ping_after) = paths.ping_after else { return };
         let is_broken = link == DirectLink::Broken || paths.down.contains(&to.node);
+        let allowance = paths.allowance(to.node);
         let path = paths.path_to(to);
         if self.now < path.next_round {
             return;
         }
         let relay = path.relay;
         let misses = path.misses;
-        path.next_round = self.now + Span(ping_after.0 << misses.min(DOUBLINGS));
+        path.next_round = self.now + Span(ping_after.0 << misses.min(DOUBLINGS)) + allowance;
         path.misses = misses.saturating_add(1);
         if relay.is_some() && misses >= MAX_MISSED_ROUNDS {
             path.relay = None;
@@ -161,9 +213,8 @@ impl Context<'_> {
         } else {
             relay.into_iter().collect::<Vec<_>>()
         };
-        let ping = TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: false });
         for relay in [None].into_iter().chain(relays.into_iter().map(Some)) {
-            self.transmit(relay, to, ping.clone());
+            self.transmit(relay, to, self.new_ping());
         }
     }
 
@@ -225,14 +276,16 @@ impl Context<'_> {
     /// messages are probably lost.
     pub(crate) fn on_ping(&mut self, from: Address, relay: Option<Address>, ping: Ping) -> bool {
         if !ping.is_response {
-            self.transmit(relay, from, TxnMessage::Ping(Ping { group: self.shared.me.group, is_response: true }));
+            let response = Ping { group: self.shared.me.group, is_response: true, ..ping };
+            self.transmit(relay, from, TxnMessage::Ping(response));
             return false;
         }
         let path = self.shared.leaders.paths.path_to(from);
-        if relay.is_some() && path.misses == 0 {
+        if relay.is_some() && relay != path.relay && path.misses == 0 {
             return false; // Another path was faster.
         }
         let before = std::mem::replace(path, Path { relay, next_round: path.next_round, ..Path::default() }).relay;
+        self.shared.leaders.paths.record_round_trip(from.node, self.now.since(ping.sent_at));
         if before == relay {
             return false;
         }

@@ -94,6 +94,12 @@ impl RoleState {
         }
     }
 
+    /// This many times [`TxnConfig::inquire_after`], and two round trips: one to a group, and one for its commit
+    /// or its redirection.
+    pub(crate) fn inquiry_wait(&self, group: GroupId, factor: u64) -> Span {
+        Span(self.inquire_after.0 * factor + 2 * self.leaders.allowance(group).0)
+    }
+
     /// The group that has an account, as far as this role knows.
     pub(crate) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
         self.locations.directory.owner_of(&self.map, account)

@@ -16,7 +16,7 @@ use crate::message::moves::MoveMessage;
 use crate::message::placer::{InternalAnswer, InternalCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::account_locations::MovedAccountList;
-use crate::time::{Date, Moment, Timestamp};
+use crate::time::{Date, Moment, Time, Timestamp};
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
 /// A message of two-phase commit. The tag is part of the protocol between nodes.
@@ -110,13 +110,15 @@ impl TxnMessage {
     }
 }
 
-/// Tests the path to a node. The response returns on the same path.
+/// Tests the path to a node, and measures its round trip. The response returns on the same path.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Ping {
     pub group: GroupId,
     pub is_response: bool,
+    /// When the request was sent, by its sender's clock. The response repeats it.
+    pub sent_at: Time,
 }
-wire_struct!(Ping { group, is_response });
+wire_struct!(Ping { group, is_response, sent_at });
 
 /// A message that a third node passes on, because the link between its sender and its receiver is broken.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -9,12 +9,20 @@ struct Cluster {
     now: Time,
     /// The broken links, each as the sending and the receiving node.
     cut: Vec<(u16, u16)>,
-    /// The messages in flight, each with its sender and its receiver.
-    wire: VecDeque<(Address, Address, TxnMessage)>,
+    /// How long a message takes.
+    delay: Span,
+    wire: VecDeque<InFlight>,
     /// The messages that have reached their receiver, by kind, and whether they were relayed.
     arrived: Vec<(&'static str, bool)>,
     /// The role that made each proposal so far.
     proposed: Vec<Address>,
+}
+
+struct InFlight {
+    from: Address,
+    to: Address,
+    message: TxnMessage,
+    arrival: Time,
 }
 
 impl Cluster {
@@ -26,7 +34,8 @@ impl Cluster {
             }
         }
         let (wire, arrived, proposed) = Default::default();
-        let mut cluster = Cluster { roles, now: Time(0), cut: cut.to_vec(), wire, arrived, proposed };
+        let mut cluster =
+            Cluster { roles, now: Time(0), cut: cut.to_vec(), delay: Span::from_millis(1), wire, arrived, proposed };
         for me in cluster.roles.keys().copied().collect::<Vec<_>>() {
             let leader = 3 * me.group.0 - 2;
             let follow = format!("follow leader=n{leader}");
@@ -44,18 +53,20 @@ impl Cluster {
         let role = self.roles.get_mut(&me).expect("a role");
         for effect in step(role.as_mut(), me, self.now, [input, Input::Turn]) {
             match effect {
-                Effect::Send { to, message: Message::Txn(message) } => self.wire.push_back((me, to, message)),
+                Effect::Send { to, message: Message::Txn(message) } => {
+                    self.wire.push_back(InFlight { from: me, to, message, arrival: self.now + self.delay });
+                }
                 Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. } => self.proposed.push(me),
                 _ => {}
             }
         }
     }
 
-    /// Lets time pass; a message takes a millisecond.
     fn run(&mut self, millis: u64) {
         for _ in 0..millis {
             self.now = self.now + Span::from_millis(1);
-            for (from, to, message) in std::mem::take(&mut self.wire) {
+            while let Some(InFlight { from, to, message, .. }) = self.wire.pop_front_if(|next| next.arrival <= self.now)
+            {
                 if self.cut.contains(&(from.node.0, to.node.0)) {
                     continue;
                 }
@@ -71,6 +82,22 @@ impl Cluster {
                 self.step(me, Input::Timer);
             }
         }
+    }
+
+    /// Two groups with a round trip of a second, which a transfer has let them measure.
+    fn distant() -> Cluster {
+        let mut cluster = Cluster { delay: Span::from_millis(500), ..Cluster::new(&[]) };
+        cluster.assert_votes(3_000);
+        cluster.give(COORDINATOR, "decided 7@1 5#1 commit");
+        cluster.run(1_000);
+        cluster.give(PARTICIPANT, "resolved 7@1 5#1");
+        cluster.run(2_000);
+        cluster.arrived.clear();
+        cluster
+    }
+
+    fn count(&self, kind: &str) -> usize {
+        self.arrived.iter().filter(|(arrived, _)| *arrived == kind).count()
     }
 
     /// Begins a transfer, and checks that both its prepare and its vote get through within `millis` each.
@@ -139,8 +166,46 @@ fn working_links_get_no_pings() {
 }
 
 #[test]
+fn a_distant_group_with_slow_disks_gets_each_message_once_and_directly() {
+    let mut cluster = Cluster::distant();
+    cluster.give(COORDINATOR, "request 2 deadline=60000 8:1->101:5");
+    cluster.run(2_000);
+    cluster.give(COORDINATOR, "begun 8@1 5#2");
+    cluster.give(COORDINATOR, "voted 8@1 5#2 yes");
+    cluster.run(500);
+    cluster.give(PARTICIPANT, "voted 8@1 5#2 yes");
+    cluster.run(2_500);
+    cluster.give(COORDINATOR, "decided 8@1 5#2 commit");
+    cluster.run(2_500);
+    let counts = ["Prepare", "Resolve", "Redirect", "Inquire"].map(|kind| cluster.count(kind));
+    assert_eq!(counts, [1, 1, 0, 0], "{:?}", cluster.arrived);
+    assert!(cluster.count("Probe") <= 8 && cluster.count("Vote") <= 2, "{:?}", cluster.arrived);
+    assert!(cluster.arrived.iter().all(|(_, is_relayed)| !is_relayed), "{:?}", cluster.arrived);
+}
+
+#[test]
+fn a_message_that_is_lost_on_a_long_link_is_sent_again_once() {
+    let mut cluster = Cluster::distant();
+    cluster.give(COORDINATOR, "request 2 deadline=60000 8:1->101:5");
+    cluster.wire.clear();
+    cluster.run(4_000);
+    assert_eq!(cluster.count("Prepare"), 1, "{:?}", cluster.arrived);
+}
+
+#[test]
+fn the_waits_shrink_again_when_a_link_becomes_quick() {
+    let mut cluster = Cluster::distant();
+    cluster.delay = Span::from_millis(1);
+    cluster.give(COORDINATOR, "request 2 deadline=60000 8:1->101:5");
+    cluster.run(10);
+    cluster.cut = vec![(1, 4)];
+    cluster.run(400);
+    assert!(cluster.count("Redirect") > 0, "another node is asked: {:?}", cluster.arrived);
+}
+
+#[test]
 fn only_voters_of_the_two_groups_relay_and_only_over_two_links() {
-    let ping = TxnMessage::Ping(Ping { group: GroupId(1), is_response: false });
+    let ping = TxnMessage::Ping(Ping { group: GroupId(1), is_response: false, sent_at: Time(0) });
     let relay = Relay::new(COORDINATOR, PARTICIPANT, &ping);
     // Whether `me` forwards or answers the relayed ping.
     let reacts = |sender: Address, me: Address, relay: &Relay| {
