@@ -36,7 +36,7 @@ const SHORT_PAUSE: Span = Span::from_millis(100);
 /// The pause after a failure that needs an operator.
 const LONG_PAUSE: Span = Span::from_millis(60_000);
 /// A closing that has run for this long since its last pause is no longer stuck. Longer than a round can take.
-const RECOVERED_AFTER: Span = Span::from_millis(10_000);
+const RECOVERED_AFTER: Span = Span::from_millis(12_000);
 
 /// The closings that a group has to finish, by ledger.
 #[derive(Clone, Debug, Default)]
@@ -116,7 +116,7 @@ impl Closer {
         }
         for job in self.jobs.values_mut() {
             let Some(round) = &mut job.round else { continue };
-            match round.overdue_group(now) {
+            match round.overdue_group(&job.contacts, now) {
                 None => round.send(me, job.closing.request.by.as_ref(), &mut job.contacts, now, effects),
                 Some(group) => {
                     let group = if group == GroupId::NONE { me.group } else { group };

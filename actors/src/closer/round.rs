@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -15,9 +16,9 @@ use drachma_protocol::time::{Span, Time};
 
 use crate::role::Effects;
 
-/// A call without a response goes to the next node after this long. A late response still counts.
+/// A call without a response goes to the next node after this long, plus the allowance for responses. A late response still counts.
 const CALL_TIMEOUT: Span = Span::from_millis(500);
-/// A round is given up after this long, because its groups or their members may have changed.
+/// A round is given up after this long and two allowances, because its groups or their members may have changed.
 const ROUND_TIMEOUT: Span = Span::from_millis(5_000);
 /// The pause before a refused call is repeated grows by this much each time.
 const RETRY_STEP: Span = Span::from_millis(5);
@@ -30,11 +31,13 @@ pub(super) struct Contacts {
     leaders: Routes,
     /// The replicas with a state; the first one is asked.
     readers: BTreeMap<GroupId, Vec<NodeId>>,
+    /// The response time of the groups, including late responses.
+    response_time: DelayEstimate,
 }
 
 impl Default for Contacts {
     fn default() -> Contacts {
-        Contacts { leaders: Routes::new([]), readers: BTreeMap::new() }
+        Contacts { leaders: Routes::new([]), readers: BTreeMap::new(), response_time: DelayEstimate::default() }
     }
 }
 
@@ -74,6 +77,8 @@ struct OpenCall {
     /// The node that has not responded to the last copy yet.
     awaited: Option<NodeId>,
     asked: BTreeSet<NodeId>,
+    /// When each node got its first copy since its last response.
+    unanswered: BTreeMap<NodeId, Time>,
     refusals: u64,
     response: Option<Response>,
 }
@@ -85,6 +90,9 @@ impl OpenCall {
 
     fn on_response(&mut self, node: NodeId, response: &Response, contacts: &mut Contacts, now: Time) {
         let group = self.group;
+        if let Some(sent) = self.unanswered.remove(&node) {
+            contacts.response_time.record(now.since(sent));
+        }
         let has_other_reader = contacts.readers.get(&group).is_some_and(|readers| readers.len() > self.asked.len());
         let refused = match response {
             Response::Refused(refused) if refused.why != RefusalReason::Moved => Some(refused),
@@ -132,6 +140,7 @@ impl Round {
             due: now,
             awaited: None,
             asked: BTreeSet::new(),
+            unanswered: BTreeMap::new(),
             refusals: 0,
             response: None,
         };
@@ -148,8 +157,13 @@ impl Round {
     }
 
     /// A group that has not answered, if the round's time is over.
-    pub(super) fn overdue_group(&self, now: Time) -> Option<GroupId> {
-        if now < self.begun + ROUND_TIMEOUT { None } else { self.unanswered().map(|open| open.group).next() }
+    pub(super) fn overdue_group(&self, contacts: &Contacts, now: Time) -> Option<GroupId> {
+        let allowance = contacts.response_time.allowance();
+        if now < self.begun + ROUND_TIMEOUT + allowance + allowance {
+            None
+        } else {
+            self.unanswered().map(|open| open.group).next()
+        }
     }
 
     /// Sends the calls that are due. Only a write is made in the name of the closing's author, so that the reads do not
@@ -162,10 +176,11 @@ impl Round {
         now: Time,
         effects: &mut Effects,
     ) {
+        let allowance = contacts.response_time.allowance();
         for open in self.calls.iter_mut().filter(|open| open.response.is_none() && open.due <= now) {
             let group = open.group;
             let has_timed_out = open.awaited.is_some();
-            open.due = now + CALL_TIMEOUT;
+            open.due = now + CALL_TIMEOUT + allowance;
             open.awaited = if group == GroupId::NONE {
                 Some(me.node)
             } else if open.is_for_any_replica() {
@@ -181,8 +196,13 @@ impl Round {
             };
             let Some(node) = open.awaited else { continue };
             open.asked.insert(node);
-            let by = if matches!(open.call, Call::Command(_)) { author.cloned() } else { None };
-            let call = InternalCall { group: me.group, number: open.number, call: open.call.clone(), by };
+            open.unanswered.entry(node).or_insert(now);
+            let mut call = InternalCall { group: me.group, number: open.number, call: open.call.clone(), by: None };
+            if let Call::Command(command) = &mut call.call {
+                call.by = author.cloned();
+                // A transaction across groups is aborted unless a round trip and a commit fit into its deadline.
+                command.deadline = Span(command.deadline.0 + 2 * allowance.0);
+            }
             effects.send_txn(Address { node, group, role: RoleKind::Placer }, TxnMessage::Call(Box::new(call)));
         }
     }
@@ -201,5 +221,29 @@ impl Round {
             return None;
         }
         self.calls.drain(..).map(|open| open.response).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::message::client::MapCall;
+
+    use super::*;
+
+    #[test]
+    fn a_slow_response_prolongs_the_calls_and_the_round() {
+        let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Mover };
+        let at = |millis| Time(0) + Span::from_millis(millis);
+        let mut contacts = Contacts::default();
+        let mut round = Round::new(vec![(GroupId::NONE, Call::Map(MapCall::default()))], at(0), &mut Rng::new(1));
+        round.send(me, None, &mut contacts, at(0), &mut Effects::new(me));
+        assert_eq!(round.deadline(), Some(at(500)));
+
+        let response = Response::refused(RefusalReason::Overloaded);
+        let answer = InternalAnswer { group: GroupId::NONE, number: round.calls[0].number, response };
+        round.on_answer(me.node, &answer, &mut contacts, at(1_000));
+        round.send(me, None, &mut contacts, at(1_100), &mut Effects::new(me));
+        assert_eq!(round.deadline(), Some(at(3_600)));
+        assert_eq!(round.overdue_group(&contacts, at(8_000)), None);
     }
 }

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{RefusalReason, Response};
 use drachma_protocol::message::operator::{LeaderPhase, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::time::{Span, Time};
 
-/// A call without a response is sent again after this long, to the next node if it is for a leader.
+/// A call without a response is sent again after this long and the allowance for responses, to the next node if it
+/// is for a leader.
 const CALL_TIMEOUT: Span = Span::from_millis(500);
+/// The longest response time that is measured: an order's round trip and commit, with round trips and syncs of 1 s.
+const SLOWEST_RESPONSE: Span = Span::from_millis(4_000);
 /// An answered call is repeated after a tenth of the time since it was first sent, within these limits.
 const SHORTEST_POLL: Span = Span::from_millis(10);
 const LONGEST_POLL: Span = Span::from_millis(250);
@@ -56,6 +60,8 @@ struct TrackedRequest {
     due: Time,
     /// The node that has not responded to the last call yet.
     awaited: Option<NodeId>,
+    /// When each node got its first call since its last response.
+    unanswered: BTreeMap<NodeId, Time>,
     /// The number of calls since the last answer.
     misses: u32,
 }
@@ -67,6 +73,8 @@ struct TrackedRequest {
 #[derive(Clone, Debug, Default)]
 pub struct RequestTracker {
     entries: Vec<TrackedRequest>,
+    /// The response time of the nodes, including late responses.
+    response_time: DelayEstimate,
     /// How long each step has waited for silent nodes without interruption, under this placer.
     pub(super) silences: BTreeMap<u32, Span>,
 }
@@ -95,6 +103,7 @@ impl RequestTracker {
                     since: now,
                     due: now,
                     awaited: None,
+                    unanswered: BTreeMap::new(),
                     misses: 0,
                 });
             }
@@ -115,9 +124,10 @@ impl RequestTracker {
         for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
             let StepRequest { node, group, call } = &entry.request;
             entry.awaited = node.or_else(|| routes.target(*group));
-            entry.due = now + CALL_TIMEOUT;
+            entry.due = now + CALL_TIMEOUT + self.response_time.allowance();
             match entry.awaited {
                 Some(node) => {
+                    entry.unanswered.entry(node).or_insert(now);
                     calls.push(OutgoingCall { node, group: *group, number: entry.number, call: call.clone() })
                 }
                 None => entry.state = RequestState::Silent,
@@ -139,6 +149,11 @@ impl RequestTracker {
         routes: &mut Routes,
     ) {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
+        // A response after a longer time follows an outage, and probably belongs to a later call.
+        let took = entry.unanswered.remove(&node).map(|sent| now.since(sent));
+        if let Some(took) = took.filter(|took| *took <= SLOWEST_RESPONSE) {
+            self.response_time.record(took);
+        }
         let group = entry.request.group;
         let is_for_leader = entry.request.node.is_none();
         // What a node that does not serve says about its group.
@@ -184,5 +199,30 @@ impl RequestTracker {
     /// When the next call is due, or times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.entries.iter().map(|entry| entry.due).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::message::operator::NoArguments;
+
+    use super::*;
+
+    #[test]
+    fn a_late_response_prolongs_the_next_call() {
+        let group = GroupId(1);
+        let mut routes = Routes::new([(group, vec![NodeId(1), NodeId(2)])]);
+        let request = StepRequest { node: None, group, call: OperatorCall::LeaderStatus(NoArguments {}) };
+        let mut tracker = RequestTracker::default();
+        tracker.track_only(vec![request], Time(0), &mut 0);
+        let mut calls = Vec::new();
+        for now in [0, 500, 1_000].map(|millis| Time(0) + Span::from_millis(millis)) {
+            if calls.len() == 2 {
+                tracker.on_response(now, NodeId(1), 1, Response::refused(RefusalReason::NotLeader), &mut routes);
+            }
+            tracker.time_out(now, &mut routes);
+            tracker.send(now, &routes, &mut calls);
+        }
+        assert_eq!(tracker.deadline(), Some(Time(0) + Span::from_millis(3_500)));
     }
 }

@@ -157,7 +157,9 @@ impl MemberChanges {
         match self.upgrade {
             _ if call.format_version <= version => upgrade::answer(origin, FinalizeUpgradeResult::Finalized, None, cx),
             Some(_) => upgrade::answer(origin, FinalizeUpgradeResult::Busy, None, cx),
-            None => self.upgrade = Some(PendingUpgrade::new(origin, version + 1, round, cx.common)),
+            None => {
+                self.upgrade = Some(PendingUpgrade::new(origin, version + 1, round, &replication.followers, cx.common))
+            }
         }
     }
 

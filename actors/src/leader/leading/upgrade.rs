@@ -39,8 +39,15 @@ pub(super) struct PendingUpgrade {
 
 impl PendingUpgrade {
     /// An order that has arrived after this `round` of heartbeats had begun.
-    pub(super) fn new(origin: Origin, format_version: u8, round: u64, common: &Common) -> PendingUpgrade {
-        let until = common.now + Span(2 * common.config.leader_timeout.0);
+    pub(super) fn new(
+        origin: Origin,
+        format_version: u8,
+        round: u64,
+        followers: &Followers,
+        common: &Common,
+    ) -> PendingUpgrade {
+        let slowest = followers.iter().map(|(_, follower)| follower.round_trip.upper_bound()).max();
+        let until = common.now + Span(2 * common.config.leader_timeout.0) + slowest.unwrap_or_default();
         PendingUpgrade { origin, format_version, round, until }
     }
 

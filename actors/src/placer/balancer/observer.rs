@@ -13,7 +13,8 @@ use drachma_protocol::time::{Span, Time};
 use super::BalancerInput;
 use super::period::{LoadPeriod, LoadSlice};
 
-/// The time within which a node that is up answers a poll.
+/// The time within which a node that is up answers a poll. Polls do not wait for answers, so a long round trip
+/// delays the reports, but does not widen the gaps between them.
 const ANSWER_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// The age from which a report is out of date: three polls have gone unanswered.

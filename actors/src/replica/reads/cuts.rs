@@ -119,7 +119,10 @@ impl WaitingQuestion {
             CutRequest::Now(_) => QuestionState::Answer(Ok(CutAnswer::Now(timeline.now()))),
             CutRequest::Complete(question) => {
                 let has_ended = question.until <= self.ticket.today.max(ledger.date());
-                let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));
+                // Until the group's date has passed the end, the question waits for a commit, which may be slow.
+                let longest = Span(self.ticket.call.deadline.0 / 2);
+                let limit = if ledger.date() < question.until { longest } else { longest.min(COMPLETE_TIMEOUT) };
+                let may_wait = now.since(self.since) < limit;
                 match timeline.is_complete(*question, by) {
                     Ok(false) if has_ended && may_wait => {
                         QuestionState::Wait(Moment { date: question.until, ..Moment::default() })

@@ -32,7 +32,7 @@ use crate::role::{Effect, Timer};
 /// Maximum number of waiting reads.
 const LIMIT: usize = 4096;
 /// How long a read waits for this replica to catch up, or for transactions in doubt. Then the client should try another
-/// replica.
+/// replica or the leader, which is quicker than a longer wait on a slow network, too.
 const CATCH_UP_TIMEOUT: Span = Span::from_millis(50);
 /// Maximum age that requires no new request to the leader.
 const FRESH_AGE: Span = Span::from_millis(100);
