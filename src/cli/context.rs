@@ -86,7 +86,14 @@ impl Context {
             }
             ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
-        Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
+        let mut context = Context { verified, ..Context::new(client, settings, globals.output, timeout) };
+        context.set_timeout(globals);
+        Ok(context)
+    }
+
+    /// Takes the timeout from the global options. Without one there, the default allows for a distant cluster.
+    pub(crate) fn set_timeout(&mut self, globals: &Globals) {
+        self.timeout = globals.timeout.unwrap_or(timeout(globals, &self.settings) + self.client.network_allowance());
     }
 
     /// Fails if the nodes have stopped accepting the identity, which a request cannot tell from an outage.
@@ -283,7 +290,7 @@ pub fn identity(globals: &Globals, settings: &Settings) -> Identity {
     tls::identity(settings, globals.identity.as_deref(), tls::directory(settings, &data_dir(globals, settings)).owner())
 }
 
-pub fn timeout(globals: &Globals, settings: &Settings) -> Duration {
+fn timeout(globals: &Globals, settings: &Settings) -> Duration {
     globals.timeout.unwrap_or(Duration::from_micros(settings.timers().deadline.0))
 }
 

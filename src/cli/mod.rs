@@ -42,5 +42,5 @@ pub(crate) mod watch;
 
 pub use context::{
     Context, block_on, connect, current_settings, data_dir, identity, run_connected, settings,
-    settings_without_warnings, timeout,
+    settings_without_warnings,
 };

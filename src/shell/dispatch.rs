@@ -11,7 +11,7 @@ use crate::cli::action::Action;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::level::LevelArgs;
-use crate::cli::{Context, current_settings, identity, output, settings_without_warnings, timeout};
+use crate::cli::{Context, current_settings, identity, output, settings_without_warnings};
 use crate::commands::cluster::ClusterCommand;
 use crate::commands::node::{NodeArgs, NodeCommand, processes};
 use crate::commands::reshard;
@@ -130,7 +130,7 @@ impl Dispatcher {
         }
         let Some(context) = connection else { return Err(Failure::unavailable("not connected")) };
         context.format = globals.output;
-        context.timeout = timeout(globals, &context.settings);
+        context.set_timeout(globals);
         let outcome = command(context).await;
         // The client reconnects to its nodes by itself, but it does not know a cluster that was created again or moved.
         let lost = matches!(&outcome, Ok(Exit::Unavailable) | Err(Failure { exit: Exit::Unavailable, .. }));

@@ -29,7 +29,7 @@ use prefetch::Prefetcher;
 const WINDOW_BYTES: usize = 16 << 20;
 /// How long the leaders' confirmation that a reader has caught up stays valid.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
-/// How long a new window waits for that confirmation. Without it, the window is not marked as current.
+/// How long a new window waits for that confirmation, beyond the allowance for a leader. Without it, the window is not marked as current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// A cursor that is further ahead of this machine's clock must be confirmed by the cluster.
 const CLOCK_ERROR: Duration = Duration::from_secs(3600);
@@ -360,7 +360,8 @@ impl Changes {
             let now = Instant::now();
             let oldest = now.checked_sub(CONFIRMED_FOR).map_or(self.started_at, |instant| instant.max(self.started_at));
             let is_idle = window.until == window.since;
-            let cut = within((!is_idle).then(|| now + CONFIRM_TIMEOUT), self.fetcher.cut(oldest)).await.transpose()?;
+            let until = now + CONFIRM_TIMEOUT + self.fetcher.client.inner.router.leader_allowance();
+            let cut = within((!is_idle).then_some(until), self.fetcher.cut(oldest)).await.transpose()?;
             if let Some(cut) = cut {
                 self.reading.reader.expect(cut);
             }

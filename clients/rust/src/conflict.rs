@@ -10,7 +10,7 @@ use crate::batch::join_all;
 use crate::single::lookup;
 use crate::{Answer, Inner, Status};
 
-/// Maximum time for a lookup. The request's own deadline applies as well.
+/// Maximum time for a lookup, beyond the allowance for a leader. The request's own deadline applies as well.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent lookups.
 const MAX_CONCURRENT_LOOKUPS: usize = 128;
@@ -21,7 +21,7 @@ pub(crate) async fn first_with_outcome(
     ids: Vec<TxnId>,
     until: Option<Instant>,
 ) -> Option<(usize, Outcome)> {
-    let latest = Instant::now() + LOOKUP_TIMEOUT;
+    let latest = Instant::now() + LOOKUP_TIMEOUT + inner.router.leader_allowance();
     let left = until.map_or(latest, |until| until.min(latest)).saturating_duration_since(Instant::now());
     for (index, txn) in ids.into_iter().enumerate() {
         if let Ok(Some(outcome)) = lookup(inner, txn, Some(left)).await {

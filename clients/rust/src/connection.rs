@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,8 +27,12 @@ use tokio_util::codec::FramedRead;
 use tokio_util::task::AbortOnDropHandle;
 
 /// A connection is closed if a request has waited this long without a single byte from the node. Its machine may have
-/// lost power, which TCP would only notice after minutes.
+/// lost power, which TCP would only notice after minutes. It waits longer on a long link, or for a large request.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The rate in bytes a second at which a request is assumed to arrive at worst. The socket's buffers hide the real one.
+const SLOWEST_RATE: f64 = 128.0 * 1024.0;
+/// A response counts as arriving for this long after its last bytes.
+const ARRIVING_FOR: Duration = Duration::from_secs(1);
 /// Interval at which a node is asked whether late results will still follow.
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// Maximum number of bytes in flight on a connection.
@@ -105,6 +109,8 @@ pub(crate) type EstablishedConnection = drachma_framing::EstablishedConnection<R
 pub(crate) struct Connection {
     // The version of the protocol that was agreed on.
     version: u8,
+    // The time to allow for the network's round trip.
+    network_time: Duration,
     in_flight: Mutex<InFlight>,
     // Signals that the outbox is not empty.
     outbox: Notify,
@@ -121,6 +127,10 @@ struct InFlight {
     outbox: Vec<u8>,
     // When the first request without any later response was sent.
     silent_since: Option<Instant>,
+    // The size of the largest request since the connection was last idle.
+    largest_request: usize,
+    // When the last bytes of an incomplete response arrived.
+    partial_at: Option<Instant>,
     // The number of responses.
     responses: u64,
 }
@@ -142,7 +152,7 @@ pub(crate) enum SendError {
 }
 
 impl Connection {
-    fn new(version: u8) -> Connection {
+    fn new(version: u8, round_trip: Duration) -> Connection {
         let in_flight = InFlight {
             closed: false,
             next_correlation: 1,
@@ -150,11 +160,14 @@ impl Connection {
             late: HashMap::new(),
             outbox: Vec::new(),
             silent_since: None,
+            largest_request: 0,
+            partial_at: None,
             responses: 0,
         };
         let budget = Arc::new(Semaphore::new(BUDGET));
         Connection {
             version,
+            network_time: round_trip * 3 / 2,
             in_flight: Mutex::new(in_flight),
             outbox: Notify::new(),
             abandoned: Notify::new(),
@@ -200,12 +213,14 @@ impl Connection {
         let correlation = in_flight.next_correlation;
         let sent = Instant::now();
         frame::encode(&mut in_flight.outbox, self.version, FrameKind::Request, correlation, request);
-        if in_flight.outbox.len() - start > LIMIT_CLIENT {
+        let bytes = in_flight.outbox.len() - start;
+        if bytes > LIMIT_CLIENT {
             in_flight.outbox.truncate(start);
             return Err(SendError::TooLarge);
         }
         in_flight.waiting.insert(correlation, sender);
         in_flight.silent_since.get_or_insert(sent);
+        in_flight.largest_request = in_flight.largest_request.max(bytes);
         in_flight.next_correlation += 1;
         let responses = in_flight.responses;
         drop(in_flight);
@@ -243,9 +258,23 @@ impl Connection {
 
     /// Closes the connection if it has been silent for too long, after a request has waited long.
     pub(crate) fn close_if_silent(&self) {
-        if self.silent_for() >= SILENCE_TIMEOUT {
+        let sending = Duration::from_secs_f64(self.in_flight().largest_request as f64 / SLOWEST_RATE);
+        if self.silent_for() >= SILENCE_TIMEOUT.max(self.network_time * 2 + sending) {
             self.abandoned.notify_one();
         }
+    }
+
+    /// Whether a long response is arriving, so that others have to wait behind it.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.in_flight().is_receiving()
+    }
+
+    /// Records that more bytes of an incomplete response have arrived.
+    fn on_partial_response(&self) {
+        let now = Instant::now();
+        let mut in_flight = self.in_flight();
+        in_flight.partial_at = Some(now);
+        in_flight.silent_since = in_flight.silent_since.map(|_| now);
     }
 
     /// Whether no request waits for a response.
@@ -262,6 +291,7 @@ impl Connection {
     fn on_response(self: &Arc<Connection>, correlation: u64, response: Response) {
         let mut in_flight = self.in_flight();
         in_flight.silent_since = None;
+        in_flight.partial_at = None;
         in_flight.responses += 1;
         let waiting = in_flight.waiting.remove(&correlation);
         match &response {
@@ -278,6 +308,8 @@ impl Connection {
         });
         if !in_flight.waiting.is_empty() || !in_flight.late.is_empty() {
             in_flight.silent_since = Some(Instant::now());
+        } else {
+            in_flight.largest_request = 0;
         }
         drop(in_flight);
         if let Some(waiting) = waiting {
@@ -298,6 +330,15 @@ impl Connection {
 }
 
 impl InFlight {
+    fn is_receiving(&self) -> bool {
+        self.partial_at.is_some_and(|at| at.elapsed() < ARRIVING_FOR)
+    }
+
+    /// Whether nothing has arrived since there were this many responses.
+    fn is_silent_since(&self, responses: u64) -> bool {
+        self.responses == responses && !self.is_receiving()
+    }
+
     /// Passes a late result to the request. The last one ends it.
     fn forward_late_result(&mut self, correlation: u64, item: TransactionItem) {
         let Some(late) = self.late.get_mut(&correlation) else { return };
@@ -348,9 +389,10 @@ impl PendingResponse {
         self.sent
     }
 
-    /// Asks the node whether it still works on the request.
-    pub(crate) fn ping(&mut self) {
+    /// Asks the node whether it still works on the request. Returns the time to allow for the network.
+    pub(crate) fn ping(&mut self) -> Duration {
         self.responses_seen = self.connection.ping(self.correlation);
+        self.connection.network_time
     }
 
     /// The results that follow the response.
@@ -360,7 +402,7 @@ impl PendingResponse {
 
     /// Whether the node has sent no response at all since the request was sent, or since the last ping.
     pub(crate) fn is_silent(&self) -> bool {
-        self.connection.in_flight().responses == self.responses_seen
+        self.connection.in_flight().is_silent_since(self.responses_seen)
     }
 }
 
@@ -397,10 +439,10 @@ impl LateResults {
     pub(crate) async fn next(&mut self) -> Option<TransactionItem> {
         let mut responses_seen = None;
         loop {
-            if let Ok(next) = timeout(PING_AFTER, self.receiver.recv()).await {
+            if let Ok(next) = timeout(PING_AFTER + self.connection.network_time, self.receiver.recv()).await {
                 return next;
             }
-            if responses_seen == Some(self.connection.in_flight().responses) {
+            if responses_seen.is_some_and(|seen| self.connection.in_flight().is_silent_since(seen)) {
                 return None;
             }
             responses_seen = Some(self.connection.ping(self.correlation));
@@ -423,9 +465,9 @@ pub(crate) struct ConnectionDriver {
 
 impl ConnectionDriver {
     /// Prepares a connection for requests.
-    pub(crate) fn new(established: EstablishedConnection) -> (Arc<Connection>, ConnectionDriver) {
+    pub(crate) fn new(established: EstablishedConnection, round_trip: Duration) -> (Arc<Connection>, ConnectionDriver) {
         let EstablishedConnection { welcome, frames, writer } = established;
-        let connection = Arc::new(Connection::new(welcome.version));
+        let connection = Arc::new(Connection::new(welcome.version, round_trip));
         (Arc::clone(&connection), ConnectionDriver { frames, writer, connection })
     }
 
@@ -470,7 +512,45 @@ async fn read(
     connection: &Arc<Connection>,
 ) -> Result<Infallible, ReadError> {
     loop {
-        let answer = frames.next().await.ok_or(ReadError::Closed)??.expect(FrameKind::Response)?;
+        let next = poll_fn(|context| {
+            let buffered = frames.read_buffer().len();
+            let next = frames.poll_next_unpin(context);
+            if next.is_pending() && frames.read_buffer().len() > buffered {
+                connection.on_partial_response();
+            }
+            next
+        });
+        let answer = next.await.ok_or(ReadError::Closed)??.expect(FrameKind::Response)?;
         connection.on_response(answer.correlation, answer.value()?);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::wire::frame::LIMIT_PEER;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_not_silent_while_its_response_is_arriving() {
+        let (reader, mut node) = tokio::io::duplex(64);
+        let frames = FramedRead::new(Box::new(reader) as Reader, FrameCodec::new(LIMIT_PEER));
+        let connection = Arc::new(Connection::new(frame::NEWEST, Duration::ZERO));
+        let reading = Arc::clone(&connection);
+        let _reading = AbortOnDropHandle::new(tokio::spawn(async move { read(frames, &reading).await }));
+        let request = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request: 0 }) };
+        let pending = Arc::clone(&connection).send(&request).await.unwrap();
+
+        let mut response = Vec::new();
+        let done = Response::Ping(PingDone { request: 0, waiting: true });
+        frame::encode(&mut response, frame::NEWEST, FrameKind::Response, 1, &done);
+        for byte in &response[..response.len() - 1] {
+            node.write_u8(*byte).await.unwrap();
+            sleep(ARRIVING_FOR / 2).await;
+            assert!(!pending.is_silent() && connection.silent_for() < ARRIVING_FOR);
+        }
+        sleep(SILENCE_TIMEOUT).await;
+        assert!(pending.is_silent() && connection.silent_for() >= SILENCE_TIMEOUT);
     }
 }

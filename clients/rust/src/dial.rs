@@ -20,15 +20,15 @@ use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, Join, ReadBuf, join};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::error::Elapsed;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{ConnectionError, EstablishedConnection, Reader, Writer, most_informative};
 use crate::entry_points::EntryPoints;
 use crate::race::race_ok;
+use crate::round_trips::RoundTrips;
 
-/// Timeout for connecting. A node that takes longer is unreachable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the response to Hello. A node that takes longer is slow, not unreachable.
+/// Timeout for the response to Hello. A node that takes longer is slow, not unreachable. The network's
+/// [allowance](RoundTrips::allowance) is added to this and the next two.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longer timeout with TLS. Handshakes queue up after a failover, and a client that gives up wastes the node's
 /// work.
@@ -54,13 +54,20 @@ pub(crate) struct Dialer {
     /// The identity file; `None` for plain connections.
     pub(crate) identity: Option<PathBuf>,
     pub(crate) entry_points: Arc<EntryPoints>,
+    pub(crate) round_trips: Arc<RoundTrips>,
     /// The number of connections that have ended.
     pub(crate) disconnections: Arc<AtomicU64>,
 }
 
 impl Dialer {
     pub(crate) fn new(hello: Hello, identity: Option<PathBuf>, endpoints: &[String]) -> Dialer {
-        Dialer { hello, identity, entry_points: Arc::new(EntryPoints::new(endpoints)), disconnections: Arc::default() }
+        Dialer {
+            hello,
+            identity,
+            entry_points: Arc::new(EntryPoints::new(endpoints)),
+            round_trips: Arc::default(),
+            disconnections: Arc::default(),
+        }
     }
 
     /// Connects to `address`, where `node` must respond, or any node if that is `None`. Sets `accepted` when the TCP
@@ -75,11 +82,11 @@ impl Dialer {
             if address.contains("://") {
                 return Err(ConnectionError::Protocol(format!("this is a URL, as for the HTTP API. {PORT_HINT}")));
             }
-            let sockets = timeout(CONNECT_TIMEOUT, lookup_host(address))
+            let sockets = timeout(self.round_trips.connect_timeout(address), lookup_host(address))
                 .await
                 .map_err(connect_timed_out)?
                 .map_err(ReadError::Io)?;
-            self.open_any(sockets.collect(), node, accepted).await
+            self.open_any(address, sockets.collect(), node, accepted).await
         };
         let opened = opened.await.map_err(|error| error.at(address));
         self.entry_points.record(address, opened.is_ok());
@@ -90,15 +97,19 @@ impl Dialer {
     /// handshake wins, not the first to accept.
     async fn open_any(
         &self,
+        address: &str,
         sockets: Vec<SocketAddr>,
         node: Option<NodeId>,
         accepted: &AtomicBool,
     ) -> Result<EstablishedConnection, ConnectionError> {
         let open = |socket| async move {
-            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket))
+            let started_at = Instant::now();
+            let stream = timeout(self.round_trips.connect_timeout(address), TcpStream::connect(socket))
                 .await
+                .inspect_err(|_| self.round_trips.record(address, None))
                 .map_err(connect_timed_out)?
                 .map_err(ReadError::Io)?;
+            self.round_trips.record(address, Some(started_at.elapsed()));
             accepted.store(true, Ordering::Relaxed);
             // Otherwise a small request would wait for the acknowledgement of the previous one.
             stream.set_nodelay(true).map_err(ReadError::Io)?;
@@ -124,7 +135,8 @@ impl Dialer {
             if outer.welcome.node == node {
                 return Ok(outer);
             }
-            let asked = timeout(TUNNEL_TIMEOUT, ask_for_tunnel(outer, node)).await.map_err(connect_timed_out)?;
+            let limit = TUNNEL_TIMEOUT + self.round_trips.allowance();
+            let asked = timeout(limit, ask_for_tunnel(outer, node)).await.map_err(connect_timed_out)?;
             let (reader, writer) = asked.inspect_err(|_| refused.notify_one())?;
             self.handshake(reader, writer, Some(node)).await
         };
@@ -148,12 +160,13 @@ impl Dialer {
         writer: Writer,
         node: Option<NodeId>,
     ) -> Result<EstablishedConnection, ConnectionError> {
+        let allowance = self.round_trips.allowance();
         let established = match &self.identity {
             Some(file) => {
                 let stream = join(HttpDetector { reader, is_checked: false }, writer);
-                timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(stream, file, node))).await
+                timeout(TLS_TIMEOUT + allowance, Box::pin(self.greet_tls(stream, file, node))).await
             }
-            None => timeout(HELLO_TIMEOUT, self.greet(reader, writer)).await,
+            None => timeout(HELLO_TIMEOUT + allowance, self.greet(reader, writer)).await,
         };
         let established = established.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))??;
         let welcome = &established.welcome;
@@ -270,8 +283,9 @@ mod tests {
         let sockets = vec![hanging.local_addr().unwrap(), refusing.local_addr().unwrap(), node(1).await, node(2).await];
         let dialer = Dialer::new(crate::router::hello(), None, &[]);
         let accepted = AtomicBool::new(false);
-        let open =
-            async |node| dialer.open_any(sockets.clone(), node, &accepted).await.map(|greeted| greeted.welcome.node);
+        let open = async |node| {
+            dialer.open_any("name", sockets.clone(), node, &accepted).await.map(|greeted| greeted.welcome.node)
+        };
         assert!(open(None).await.is_ok());
         assert_eq!(open(Some(NodeId(2))).await, Ok(NodeId(2)));
     }

@@ -7,12 +7,16 @@
 
 use std::time::Duration;
 
+use drachma_protocol::delay::DelayEstimate;
 use tokio::time::Instant;
+
+use crate::round_trips::{duration, span};
 
 /// The delay before anything was measured.
 const INITIAL_DELAY: Duration = Duration::from_millis(50);
 /// The minimum delay, because a node may well pause for less.
 const MIN_DELAY: Duration = Duration::from_millis(30);
+/// The maximum delay, unless the network alone takes longer.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of additional requests at once.
 const BURST: u32 = 32;
@@ -22,16 +26,10 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// The latency of a cluster, and the budget for additional requests.
 #[derive(Debug)]
 pub(crate) struct Hedging {
-    // `None` before the first measurement.
-    latency: Option<Latency>,
+    latency: DelayEstimate,
+    // No response can come much sooner.
+    network_time: Duration,
     budget: RetryBudget,
-}
-
-/// Moving averages, with the weights that TCP uses for its round-trip time (RFC 6298).
-#[derive(Clone, Copy, Debug)]
-struct Latency {
-    mean: Duration,
-    deviation: Duration,
 }
 
 /// A budget for additional requests.
@@ -42,24 +40,28 @@ pub(crate) struct RetryBudget {
 }
 
 impl Hedging {
-    pub(crate) fn new() -> Hedging {
-        Hedging { latency: None, budget: RetryBudget::new() }
+    /// For a cluster whose nearest known node has this round trip.
+    pub(crate) fn new(round_trip: Duration) -> Hedging {
+        Hedging { latency: DelayEstimate::default(), network_time: round_trip * 3 / 2, budget: RetryBudget::new() }
     }
 
     pub(crate) fn record_latency(&mut self, latency: Duration) {
-        let Latency { mean, deviation } = self.latency.unwrap_or(Latency { mean: latency, deviation: latency / 2 });
-        let error = latency.abs_diff(mean);
-        self.latency = Some(Latency { mean: (mean * 7 + latency) / 8, deviation: (deviation * 3 + error) / 4 });
+        self.latency.record(span(latency));
     }
 
     /// How long to wait for a node before another one gets the request, too.
     pub(crate) fn delay(&self) -> Duration {
-        self.latency_bound().clamp(MIN_DELAY, MAX_DELAY)
+        self.latency_bound().clamp(MIN_DELAY, MAX_DELAY).max(self.network_time)
     }
 
     /// A duration that hardly any response exceeds.
     pub(crate) fn latency_bound(&self) -> Duration {
-        self.latency.map_or(INITIAL_DELAY, |latency| latency.mean + latency.deviation * 4)
+        self.latency.mean().map_or(INITIAL_DELAY, |_| duration(self.latency.upper_bound()))
+    }
+
+    /// The time to add to a short timeout for a request to a leader.
+    pub(crate) fn allowance(&self) -> Duration {
+        duration(self.latency.allowance())
     }
 
     /// As [`RetryBudget::take`].
@@ -93,7 +95,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_delay_follows_the_latency_within_its_bounds() {
-        let mut hedging = Hedging::new();
+        let mut hedging = Hedging::new(Duration::ZERO);
         assert_eq!(hedging.delay(), INITIAL_DELAY);
         for _ in 0..50 {
             hedging.record_latency(Duration::from_micros(600));
@@ -102,16 +104,17 @@ mod tests {
         for _ in 0..50 {
             hedging.record_latency(Duration::from_millis(150));
         }
-        assert!((150..200).contains(&hedging.delay().as_millis()), "{:?}", hedging.delay());
+        assert!((220..230).contains(&hedging.delay().as_millis()), "{:?}", hedging.delay());
         for _ in 0..50 {
             hedging.record_latency(Duration::from_secs(3));
         }
         assert_eq!(hedging.delay(), MAX_DELAY);
+        assert_eq!(Hedging::new(Duration::from_secs(1)).delay(), Duration::from_millis(1_500));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_budget_is_spent_and_fills_again() {
-        let mut hedging = Hedging::new();
+        let mut hedging = Hedging::new(Duration::ZERO);
         assert_eq!((0..1000).filter(|_| hedging.take()).count(), BURST as usize);
         advance(INTERVAL * 3).await;
         assert_eq!((0..1000).filter(|_| hedging.take()).count(), 3);

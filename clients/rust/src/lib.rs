@@ -125,6 +125,7 @@ mod race;
 mod replicas;
 mod report;
 mod request;
+mod round_trips;
 mod route;
 mod router;
 mod rows;
@@ -142,7 +143,7 @@ use std::time::Duration;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
 use drachma_protocol::message::hello::Hello;
 use drachma_protocol::placement::account_locations::LOCATE_LIMIT;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::chain::Linked;
@@ -364,7 +365,8 @@ impl Client {
     /// order; if one does not respond for some tens of milliseconds, the next one is tried concurrently.
     ///
     /// # Errors
-    /// If none responds within `Options::deadline` (10 s by default; 5 s if it is `None`), or all that respond refuse.
+    /// If none responds within `Options::deadline` (10 s by default; 5 s if it is `None`) and the
+    /// [network's allowance](Client::network_allowance), or all that respond refuse.
     pub async fn connect(options: impl Into<Options>) -> Result<Client, ClientError> {
         let options = options.into();
         let token = options.token.as_ref().map(|token| token.as_str().to_owned());
@@ -374,10 +376,11 @@ impl Client {
             drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;
         }
 
-        let until = deadline_in(Some(options.deadline.unwrap_or(CONNECT_DEADLINE)));
+        let timeout = options.deadline.unwrap_or(CONNECT_DEADLINE);
         let reason = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
         let mut last_error = ClientError::Unreachable(reason.to_owned());
-        let found = within(until, discover(&options, &dialer, &mut last_error)).await.flatten();
+        let found =
+            dialer.round_trips.within(timeout, Box::pin(discover(&options, &dialer, &mut last_error))).await.flatten();
         let Some(router::FetchedMap { map, cluster, responder }) = found else { return Err(last_error) };
 
         // From now on, every connection must lead to the same cluster.
@@ -665,10 +668,10 @@ async fn discover(options: &Options, dialer: &Dialer, last: &mut ClientError) ->
     let mut map_timeout = INITIAL_MAP_TIMEOUT;
     while !links.is_empty() {
         let fetch = links.iter().map(|link| async move {
-            let fetch = timeout(map_timeout, router::fetch_map(link, MapCall::default())).await;
-            fetch.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
+            let fetch = dialer.round_trips.within(map_timeout, router::fetch_map(link, MapCall::default())).await;
+            fetch.unwrap_or_else(|| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         });
-        let errors = match race::race_ok(fetch.collect(), Hedging::new().delay()).await {
+        let errors = match race::race_ok(fetch.collect(), Hedging::new(Duration::ZERO).delay()).await {
             Ok(found) => return Some(found),
             Err(errors) => errors,
         };

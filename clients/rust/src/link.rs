@@ -25,7 +25,7 @@ use crate::backoff::Backoff;
 use crate::connection::{Connection, ConnectionDriver, ConnectionError, EstablishedConnection};
 use crate::dial::Dialer;
 
-/// How long a direct connection may take to be accepted before a tunnel is tried, too.
+/// How long a direct connection may take to be accepted, beyond its round trip, before a tunnel is tried, too.
 const HEAD_START: Duration = Duration::from_millis(200);
 /// Time without tunnels after a direct connection has ended. A failover takes less.
 const FAILOVER_GRACE: Duration = Duration::from_secs(1);
@@ -101,6 +101,10 @@ impl Link {
 
     pub(crate) fn address(&self) -> &str {
         &self.shared.address
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.shared.round_trip()
     }
 
     /// The open connection, if there is one.
@@ -199,7 +203,7 @@ async fn run(shared: Arc<LinkState>) {
     let mut replaced = JoinSet::new();
     let (connection, error) = loop {
         let welcome = established.welcome.clone();
-        let (connection, driver) = ConnectionDriver::new(established);
+        let (connection, driver) = ConnectionDriver::new(established, shared.round_trip());
         shared.state.send_replace(ConnectionState::Up(Arc::clone(&connection), welcome));
         // Waiting requests immediately look for another node, so the state must change before they are informed.
         let mut running = Box::pin(driver.run(on_end(Arc::clone(&shared), Arc::clone(&connection))));
@@ -259,6 +263,10 @@ async fn drain(connection: ClosedOnDrop, running: impl Future<Output = Connectio
 }
 
 impl LinkState {
+    fn round_trip(&self) -> Duration {
+        self.dialer.round_trips.to(&self.address)
+    }
+
     fn identity_modified(&self) -> Option<SystemTime> {
         self.dialer.identity.as_ref()?.metadata().and_then(|file| file.modified()).ok()
     }
@@ -292,7 +300,7 @@ impl LinkState {
     async fn connect(&self) -> Result<(EstablishedConnection, ConnectionPath), ConnectionError> {
         let accepted = AtomicBool::new(false);
         let mut direct = pin!(self.dialer.open(&self.address, self.node, &accepted));
-        let opened = match timeout(HEAD_START, &mut direct).await {
+        let opened = match timeout(HEAD_START + self.round_trip(), &mut direct).await {
             Ok(opened) => opened,
             Err(_) if accepted.load(Ordering::Relaxed) => direct.await,
             Err(_) => tokio::select! {

@@ -1,4 +1,6 @@
 //! Operator requests to a specific node or replica.
+//!
+//! A `timeout` here is the time that a node may take. The [network's time](Client::network_allowance) is added to it.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::wire::codec::Nothing;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::Instant;
 
 use crate::connection::SendError;
 use crate::link::Link;
@@ -21,11 +23,18 @@ use crate::{Client, ClientError};
 const GRACE: Duration = Duration::from_millis(500);
 
 impl Client {
+    /// The time that the network may add to a request: a few round trips to the most distant node so far, as they are
+    /// needed for a new connection. It is added to the timeout of [`Client::connect`] and of operators' requests, but
+    /// not to the deadline of other requests.
+    pub fn network_allowance(&self) -> Duration {
+        self.inner.router.network_allowance()
+    }
+
     /// Asks all known nodes for their maps, so that [`Client::map`] has the nodes, groups, members and owners that they
     /// know. Waits only briefly for the others once one has responded, and does nothing if none does within `timeout`.
     /// Requests do not need this, because the client follows changes by itself.
     pub async fn refresh_map(&self, timeout: Duration) {
-        within(deadline_in(Some(timeout)), self.inner.router.learn_from_all()).await;
+        within(deadline_in(timeout.checked_add(self.network_allowance())), self.inner.router.learn_from_all()).await;
     }
 
     /// Sends an operator's request to one node, once, over a separate connection. [`GroupId::NONE`]
@@ -69,7 +78,7 @@ impl Client {
             self.refresh_map(timeout).await;
         }
         let link = router.operator_link(node).ok_or_else(unknown)?;
-        self::timeout(timeout, ask(&link, node, request)).await.map_err(|_| silent(node))?
+        router.dialer.round_trips.within(timeout, ask(&link, node, request)).await.ok_or_else(|| silent(node))?
     }
 
     /// The cluster maps of all nodes that respond, [gathered](ClusterMap::gather). Afterwards this client can reach
@@ -110,8 +119,8 @@ impl Client {
                 _ => None,
             }
         });
-        let found = self::timeout(timeout, race(requests.collect(), router.hedge_delay())).await;
-        found.ok().flatten().ok_or_else(|| ClientError::Unreachable("cannot get the user's rights".to_owned()))
+        let found = router.dialer.round_trips.within(timeout, race(requests.collect(), router.hedge_delay())).await;
+        found.flatten().ok_or_else(|| ClientError::Unreachable("cannot get the user's rights".to_owned()))
     }
 
     /// Sends requests to several nodes concurrently, each as [`Client::operator`] does. Returns one response for each,
@@ -129,11 +138,8 @@ impl Client {
         let mut running: Vec<_> = calls.into_iter().enumerate().map(ask).map(Box::pin).collect();
         let mut end = Instant::now() + timeout;
         while !running.is_empty() {
-            let (index, answer) = tokio::select! {
-                biased;
-                answered = first_completed(&mut running) => answered,
-                () = sleep_until(end) => break,
-            };
+            let next = self.inner.router.dialer.round_trips.until(end, first_completed(&mut running));
+            let Some((index, answer)) = next.await else { break };
             answers[index] = answer;
             if (count - running.len()) == count / 2 + 1 {
                 end = end.min(Instant::now() + GRACE);
@@ -152,7 +158,7 @@ impl Client {
             return Some(found);
         }
         // The group may be new, or have other members.
-        timeout_at(until, router.probe_map(group)).await.ok()?;
+        router.dialer.round_trips.until(until, router.probe_map(group)).await?;
         let new_voters = router.voters(group);
         if new_voters == voters {
             return None;

@@ -8,18 +8,21 @@ use drachma_protocol::message::client::{Call, RefusalReason, Request, Response};
 use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::model::{Operation, Reason, Reply};
 use drachma_protocol::time::Span;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::moves::GroupError;
 use crate::race::{race, within};
+use crate::round_trips::span;
 use crate::route::RoutingContext;
 use crate::single::pause;
 use crate::{Inner, Status};
 
-/// Replicas that have not responded for this long are skipped.
+/// Replicas that have not responded for this long, plus the network's allowance, are skipped.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest wait for a replica whose responses are still arriving over a narrow link.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct ReplicaAnswer {
     pub(crate) replies: Vec<Reply>,
@@ -184,12 +187,24 @@ pub(crate) async fn ask_node(
 ) -> Option<Response> {
     let link = inner.router.link(node)?;
     let now = Instant::now();
-    let give_up_at = until.map_or(now + REPLICA_TIMEOUT, |until| until.min(now + REPLICA_TIMEOUT));
-    let deadline = Span(u64::try_from((give_up_at - now).as_micros()).unwrap_or(u64::MAX));
-    let request = Request { group, call: call(deadline) };
-    let asking = timeout_at(give_up_at, async {
+    let deadline = until.map_or(REPLICA_TIMEOUT, |until| REPLICA_TIMEOUT.min(until - now));
+    let request = Request { group, call: call(span(deadline)) };
+    let response = async {
         let (connection, _) = link.connect().await.ok()?;
         connection.send(&request).await.ok()?.await
+    };
+    let silence = async {
+        sleep(REPLICA_TIMEOUT + inner.router.network_allowance()).await;
+        while now.elapsed() < ARRIVAL_TIMEOUT && link.connection().is_some_and(|open| open.is_receiving()) {
+            sleep(REPLICA_TIMEOUT).await;
+        }
+    };
+    let asking = within(until, async {
+        tokio::select! {
+            biased;
+            response = response => response,
+            () = silence => None,
+        }
     });
     tokio::pin!(asking);
     let answer = match timeout_at(now + inner.router.hedge_delay(), &mut asking).await {
@@ -199,7 +214,7 @@ pub(crate) async fn ask_node(
             asking.await
         }
     };
-    match answer.ok().flatten() {
+    match answer.flatten() {
         Some(answer) => {
             inner.router.mark_responsive(node);
             if matches!(&answer, Response::Refused(refused) if refused.why == RefusalReason::WrongNode) {

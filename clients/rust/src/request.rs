@@ -172,11 +172,12 @@ enum Stage {
 }
 
 impl NodeAttempt {
-    /// Asks the node whether it still works on the request.
-    fn ping(&mut self) {
+    /// Asks the node whether it still works on the request. Returns the time to allow for the network.
+    fn ping(&mut self) -> Duration {
         self.pinged = true;
-        if let Stage::Sent(answer) = &mut self.stage {
-            answer.ping();
+        match &mut self.stage {
+            Stage::Sending(_) => Duration::ZERO,
+            Stage::Sent(answer) => answer.ping(),
         }
     }
 
@@ -500,8 +501,8 @@ impl<'a> RetryLoop<'a> {
                 // The node may still fall silent.
                 self.due = ping_at.min(now + self.hedge_delay);
             } else {
-                last.ping();
-                self.due = now + silence_limit / 2;
+                let network_time = last.ping();
+                self.due = now + network_time.max(silence_limit / 2);
             }
             return false;
         }

@@ -25,7 +25,7 @@ use crate::race::{first_completed, race, within};
 use crate::route::{LocateQueue, Route, RoutingContext, RoutingVersion};
 use crate::succession::next_leader;
 
-/// Timeout for getting the shard map from a node.
+/// Timeout for getting the shard map from a node. The network's allowance is added to this and the next one.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
 /// When all nodes are asked for their maps, the others have this much time left once one has responded.
 const MAP_GRACE: Duration = Duration::from_millis(100);
@@ -151,6 +151,7 @@ impl Router {
         let others = endpoints.iter().filter(|endpoint| map.nodes.iter().all(|known| known.address != **endpoint));
         let link = |endpoint: &String| Arc::new(Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {})));
         let endpoints = others.map(link).collect();
+        let nearest = map.nodes.iter().map(|known| dialer.round_trips.to(&known.address)).min();
         let state = State {
             routes,
             has_moved_accounts: has_moved_accounts(&map),
@@ -161,7 +162,7 @@ impl Router {
             leader_changed: Arc::default(),
             watches: BTreeMap::new(),
             silent: BTreeSet::new(),
-            hedging: Hedging::new(),
+            hedging: Hedging::new(nearest.unwrap_or_default()),
             refreshes: 0,
             version: 0,
             losses: BTreeMap::new(),
@@ -270,6 +271,17 @@ impl Router {
     /// How long to wait for a node before another one gets the request, too.
     pub(crate) fn hedge_delay(&self) -> Duration {
         self.state().hedging.delay()
+    }
+
+    /// The time to add to a timeout for a request to one node.
+    pub(crate) fn network_allowance(&self) -> Duration {
+        self.dialer.round_trips.allowance()
+    }
+
+    /// The time to add to a short timeout for a request to a leader, which also waits for its group.
+    pub(crate) fn leader_allowance(&self) -> Duration {
+        let latency = self.state().hedging.allowance();
+        latency + self.network_allowance()
     }
 
     /// A duration that hardly any response exceeds, as far as measured.
@@ -542,7 +554,7 @@ impl Router {
         let mut until = None;
         while !running.is_empty() {
             let Some(has_responded) = within(until, first_completed(&mut running)).await else { return };
-            until = until.or(has_responded.then(|| Instant::now() + MAP_GRACE));
+            until = until.or(has_responded.then(|| Instant::now() + MAP_GRACE + self.network_allowance()));
         }
     }
 
@@ -554,7 +566,7 @@ impl Router {
 
     async fn learn_at(&self, link: &Link, accounts: &[AccountId]) -> bool {
         let call = MapCall { epoch: self.version().epoch, accounts: accounts.to_vec() };
-        let fetched = ask_map(link, call, Instant::now() + MAP_TIMEOUT).await;
+        let fetched = ask_map(link, call, Instant::now() + MAP_TIMEOUT + self.network_allowance()).await;
         let fetched = fetched.inspect_err(|trouble| tracing::debug!(?trouble, "no map"));
         fetched.map(|other| self.merge(other, accounts)).is_ok()
     }

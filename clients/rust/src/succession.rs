@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::link::Link;
 use crate::race::race;
 
-/// How long to wait for responses. The next request that is still waiting then asks again.
+/// How long to wait for responses, beyond a round trip. The next request that is still waiting then asks again.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first leader that one of `nodes` names. It is `silent` itself if that node still sends heartbeats.
@@ -27,6 +27,7 @@ pub(crate) async fn next_leader(group: GroupId, silent: NodeId, nodes: Vec<Arc<L
             _ => None,
         }
     };
+    let round_trip = nodes.iter().map(|link| link.round_trip()).max().unwrap_or_default();
     let requests: Vec<_> = nodes.into_iter().map(ask).collect();
-    timeout(TIMEOUT, race(requests, Duration::ZERO)).await.ok().flatten()
+    timeout(TIMEOUT + round_trip, race(requests, Duration::ZERO)).await.ok().flatten()
 }

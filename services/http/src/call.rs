@@ -118,6 +118,10 @@ impl Call {
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
         let mut deadline = Instant::now() + wait(&parts.headers);
+        // A given wait is kept, but the default must also suit distant nodes.
+        if preferred_seconds(&parts.headers).is_none() {
+            deadline += token_client.network_allowance();
+        }
         if shared.is_isolated.load(Ordering::Relaxed) && !waits_while_isolated(&parts) {
             // Boxed, because it is rare.
             Box::pin(sleep(ISOLATED_WAIT)).await;

@@ -46,6 +46,11 @@ impl TokenClient {
         })
     }
 
+    /// The time that distant nodes add to a request; zero before the first one.
+    pub(crate) fn network_allowance(&self) -> Duration {
+        self.books.get().map_or(Duration::ZERO, |books| books.client().network_allowance())
+    }
+
     /// Connects at the first call. That needs one node and no quorum, so the console works during an outage.
     pub(crate) async fn books(&self, until: Instant) -> Result<&Books, Problem> {
         if let Some(books) = self.books.get() {

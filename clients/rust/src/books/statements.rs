@@ -216,7 +216,8 @@ impl Books {
             _ if filter.is_some() => was_complete,
             // The ledger's definition may be in a group that is down, which must not fail the statement.
             Some(end) if dates == DateBasis::Effective => {
-                let timeout = until.left().map(|left| CLOSING_TIMEOUT.min(left / 2));
+                let longest = CLOSING_TIMEOUT + self.client.inner.router.leader_allowance();
+                let timeout = until.left().map(|left| longest.min(left / 2));
                 self.closing_of(ledger, timeout).await.is_ok_and(|closed| Some(end) <= closed)
             }
             Some(end) => self.client.is_complete(account, end, until.left()).await?,

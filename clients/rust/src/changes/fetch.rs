@@ -30,7 +30,7 @@ use crate::{Client, Inner, Status, cut, replicas, single};
 const POLL_EVERY: Duration = Duration::from_millis(10);
 /// The time that followers get to apply an `Advance`.
 const FOLLOWER_DELAY: Duration = Duration::from_millis(1);
-/// After this long without an answer of a group, the shard map is fetched again.
+/// After this long without an answer of a group, plus the allowance for its leader, the shard map is fetched again.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that a node gets to take the report of an unreadable row.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -355,7 +355,7 @@ async fn ask(
     first: FirstReplica,
     suspects_followers: bool,
 ) -> Result<Option<Response>, ChangesError> {
-    let until = Some(Instant::now() + GROUP_TIMEOUT);
+    let until = Some(Instant::now() + GROUP_TIMEOUT + inner.router.leader_allowance());
     match request {
         StreamRequest::Replica(call) => {
             let needs_leader = suspects_followers && matches!(call, ChangesCall::Watermark(_));
@@ -375,7 +375,7 @@ async fn ask(
     }
 }
 
-/// Asks the replicas of a group in turn.
+/// Asks the replicas of a group in turn. No round begins after `until`, but a page that is on its way is awaited.
 async fn ask_any_replica(
     inner: &Inner,
     group: GroupId,
@@ -396,7 +396,7 @@ async fn ask_any_replica(
             break;
         }
         let requests = nodes.into_iter().map(|node| async move {
-            match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), until).await? {
+            match replicas::ask_node(inner, (group, node), |_| Call::Changes(call.clone()), None).await? {
                 Response::Changes(answer) => Some(Ok(Some(answer))),
                 Response::Refused(refused) => match refused.why {
                     RefusalReason::Moved => Some(Ok(None)),
@@ -426,15 +426,8 @@ pub(super) async fn ask_until_deadline(
     loop {
         let group = group(inner);
         let soon = Instant::now() + GROUP_TIMEOUT;
-        if let Some(answer) = ask_any_replica(
-            inner,
-            group,
-            call,
-            FirstReplica::Follower,
-            Some(until.map_or(soon, |until| until.min(soon))),
-        )
-        .await?
-        {
+        let asked = within(until, ask_any_replica(inner, group, call, FirstReplica::Follower, Some(soon))).await;
+        if let Some(answer) = asked.transpose()?.flatten() {
             return Ok(answer);
         }
         if until.is_some_and(|until| until <= Instant::now()) {
