@@ -75,7 +75,7 @@ pub(crate) struct ClockSurvey {
 impl ClockSurvey {
     /// Asks the leaders. A group without a date gets a moment, because its leader may not have read all clocks yet.
     pub(crate) async fn take(client: &Client, groups: &[GroupId], timeout: Duration) -> ClockSurvey {
-        let deadline = Instant::now() + timeout.min(FIRST_DATE_TIMEOUT);
+        let deadline = Instant::now() + timeout.min(FIRST_DATE_TIMEOUT) + client.network_allowance();
         let mut survey = ClockSurvey::default();
         for &group in groups {
             let mut leader = client.leader(group, timeout).await;

@@ -16,7 +16,8 @@ use drachma_protocol::time::{Span, Time};
 
 use crate::role::Effects;
 
-/// A call without a response goes to the next node after this long, plus the allowance for responses. A late response still counts.
+/// A call without a response goes to the next node after this long, plus the allowance for responses. A late
+/// response still counts.
 const CALL_TIMEOUT: Span = Span::from_millis(500);
 /// A round is given up after this long and two allowances, because its groups or their members may have changed.
 const ROUND_TIMEOUT: Span = Span::from_millis(5_000);

@@ -29,7 +29,8 @@ use prefetch::Prefetcher;
 const WINDOW_BYTES: usize = 16 << 20;
 /// How long the leaders' confirmation that a reader has caught up stays valid.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
-/// How long a new window waits for that confirmation, beyond the allowance for a leader. Without it, the window is not marked as current.
+/// How long a new window waits for that confirmation, beyond the allowance for a leader. Without it, the window is
+/// not marked as current.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// A cursor that is further ahead of this machine's clock must be confirmed by the cluster.
 const CLOCK_ERROR: Duration = Duration::from_secs(3600);

@@ -36,9 +36,10 @@ impl Admin {
         self.timeout
     }
 
-    /// The group's serving leader, with its status. Waits for an election: at most for the timeout, and at most 5 s.
+    /// The group's serving leader, with its status. Waits for an election: at most for the timeout, and at most 5 s,
+    /// plus the [network's allowance](Client::network_allowance).
     pub async fn await_leader(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
-        let deadline = Instant::now() + self.timeout.min(ELECTION_TIMEOUT);
+        let deadline = Instant::now() + self.timeout.min(ELECTION_TIMEOUT) + self.client.network_allowance();
         loop {
             let found = self.leader(group).await;
             if found.is_some() || Instant::now() >= deadline {

@@ -46,6 +46,7 @@ use traffic::Traffic;
 
 pub(crate) const POLL_EVERY: Duration = Duration::from_secs(1);
 /// A poll ends after this time with the responses that it has. A role that hangs is then reported as a problem.
+/// The roles are local, and answer without waiting for a disk.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long links must have been down or silent before the node refuses requests. That is long enough to replace the
 /// connections that a firewall has forgotten.

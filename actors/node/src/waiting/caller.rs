@@ -16,7 +16,8 @@ use tokio_util::codec::FramedRead;
 
 use super::send;
 
-/// Timeout for one call, from connecting to the last response.
+/// Timeout for one call, from connecting to the last response. It suffices for round trips of 1 s, and the
+/// next call shows whether an order has taken effect.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of calls at a time.
 const MAX_CONCURRENT_CALLS: usize = 64;

@@ -23,7 +23,7 @@ const MIN_COMMAND_BYTES: usize = 96;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// If a connection's next command has waited this long, no more of its commands are accepted, so that clients still
-/// wait for the responses to those that are.
+/// wait for the responses to those that are. It is fixed because it limits the queue, not the time to commit.
 const MAX_QUEUE_DELAY: Span = Span::from_millis(1_000);
 
 #[derive(Clone, Debug)]

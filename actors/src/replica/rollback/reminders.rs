@@ -18,7 +18,7 @@ use drachma_protocol::time::{Span, Time};
 use crate::replica::common::{Common, Context};
 use crate::role::{Effects, LocalMessage};
 
-/// Minimum interval between two questions to a silent group.
+/// Minimum interval between two questions to a silent group. They are small, and late answers count.
 const RETRY_INTERVAL: Span = Span::from_millis(100);
 /// The age of a process up to which it may believe a node that is in no known group.
 const TRUST_UNKNOWN_UNTIL: Time = Time(600_000_000);

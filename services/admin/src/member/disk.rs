@@ -122,5 +122,5 @@ async fn await_voting(admin: &Admin, group: GroupId, node: NodeId) {
         }
     };
     // The admission holds, whether or not the node has heard that.
-    let _ = timeout(HEARTBEAT_TIMEOUT, polling).await;
+    let _ = timeout(HEARTBEAT_TIMEOUT + admin.client.network_allowance(), polling).await;
 }

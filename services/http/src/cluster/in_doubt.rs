@@ -34,7 +34,8 @@ pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList 
     let none = BTreeMap::new();
     let numbers: BTreeSet<u32> =
         transactions.iter().flat_map(|txn| lines(txn, &none)).map(|line| line.ledger.number).collect();
-    let read = |number| async move { books.ledger(&LedgerRef::Number(number), Some(DEFINITION_TIMEOUT)).await };
+    let timeout = DEFINITION_TIMEOUT + books.client().network_allowance();
+    let read = |number| async move { books.ledger(&LedgerRef::Number(number), Some(timeout)).await };
     let found = join_all(numbers.into_iter().take(MAX_LEDGERS).map(read)).await;
     let ledgers = found.into_iter().flatten().map(|ledger| (ledger.number, ledger)).collect();
     let describe = |in_doubt: &InDoubt| {

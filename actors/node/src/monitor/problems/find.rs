@@ -22,9 +22,10 @@ use crate::monitor::disk;
 use crate::monitor::group_view::{GroupView, MAX_READY_LAG, has_leader, oldest_in_doubt};
 use crate::storage::DiskSpace;
 
-/// A disk that has completed nothing for this long is stalled.
+/// A disk that has completed nothing for this long is stalled. That is twice the slowest supported sync.
 const STALLED_AFTER: Span = Span::from_millis(2_000);
-/// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
+/// A transaction is normally in doubt for milliseconds, and during an election for less than a second. Even with round
+/// trips and syncs of 1 s each, it takes less than this.
 const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
 /// Maximum number of certificates and tokens that a problem names.
 const NAMED_CREDENTIALS: usize = 5;
