@@ -76,7 +76,7 @@ fn a_message_longer_than_a_frame_and_a_window_that_does_not_close_are_found() {
         sends(&mut builder, PaxosMessage::Accept(accept), 10, 1, 0);
         builder.failing_checkers()
     };
-    assert_eq!((window(19), window(20)), (vec![], vec!["bounds"]));
+    assert_eq!((window(67), window(68)), (vec![], vec!["bounds"]));
 }
 
 #[test]
