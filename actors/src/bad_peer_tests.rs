@@ -226,7 +226,7 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
             reached: None,
         }),
         PaxosMessage::PreVoteReply(PreVoteReply { round: 1, lost: true, ballot: LAST }),
-        PaxosMessage::StartElection(StartElection { ballot: LAST }),
+        PaxosMessage::StartElection(StartElection { ballot: LAST, recent_moves: u8::MAX, is_requested: false }),
     ];
     for answer in answers {
         let ballot = campaigns_with(&mut leader(BALLOT), Some(answer.clone()), &mut Effects::new(LEADER));

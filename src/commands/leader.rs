@@ -68,7 +68,7 @@ pub(crate) async fn leader(context: &Context) -> Outcome {
 }
 
 /// Hands the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there
-/// for `rest_for`.
+/// for `rest_for`, and the preferred zones for up to an hour.
 ///
 /// # Errors
 /// Exit status 2 if the group does not exist or has no replica on the node, 3 if the node does not become leader.

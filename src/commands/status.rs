@@ -11,6 +11,7 @@ use drachma_admin::{MemberState, Role, node};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
 use drachma_protocol::model::Members;
+use drachma_protocol::time::Span;
 
 use crate::cli::background::moves;
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -25,8 +26,19 @@ pub(crate) struct StatusArgs {
     pub actors: bool,
 }
 
-const REPLICA_COLUMNS: [&str; 9] =
-    ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
+const REPLICA_COLUMNS: [&str; 11] = [
+    "group",
+    "node",
+    "state",
+    "ballot",
+    "length",
+    "chosen",
+    "applied",
+    "waiting",
+    "round_trip_ms",
+    "sync_ms",
+    "remark",
+];
 const ACTOR_COLUMNS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 /// Maximum wait for the zones, which only improve a hint.
 const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,7 +84,8 @@ async fn show_replicas(context: &Context) -> Outcome {
                 reports.of_replica(replica.node, group.id).map(|problem| problem.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
-            rows.push(replica_row(group.id, replica, admin.absence(&groups, replica.node), remarks));
+            let sync_time = nodes.get(&replica.node).and_then(|status| status.sync_time);
+            rows.push(replica_row(group, replica, sync_time, admin.absence(&groups, replica.node), remarks));
         }
     }
     let all = context.topology().nodes.iter().map(|node| (node.id, nodes.get(&node.id))).collect::<Vec<_>>();
@@ -224,13 +237,14 @@ fn member_remarks(group: &SurveyedGroup, replica: &SurveyedReplica) -> Vec<Strin
 }
 
 fn replica_row(
-    group: GroupId,
+    group: &SurveyedGroup,
     SurveyedReplica { node, state: member_state, status, leader }: &SurveyedReplica,
+    sync_time: Option<Span>,
     absence: Absence,
     remarks: Vec<String>,
 ) -> Vec<Cell> {
     let Some(replica) = status else {
-        let mut row = vec![Cell::text(group), Cell::text(node), Cell::text(absence)];
+        let mut row = vec![Cell::text(group.id), Cell::text(node), Cell::text(absence)];
         row.resize(REPLICA_COLUMNS.len() - 1, Cell::None);
         let role = (*member_state != MemberState::Member(Role::Voter)).then(|| member_state.role());
         let remarks: Vec<String> = role.into_iter().chain(remarks).collect();
@@ -246,7 +260,7 @@ fn replica_row(
         Cell::Text(member_state.role())
     };
     vec![
-        Cell::text(group),
+        Cell::text(group.id),
         Cell::text(node),
         state,
         Cell::text(leader.map_or(replica.promise, |leader| leader.ballot)),
@@ -254,8 +268,14 @@ fn replica_row(
         Cell::number(replica.chosen),
         if replica.witness { Cell::None } else { Cell::number(replica.applied) },
         leader.map_or(Cell::None, |leader| Cell::number(leader.waiting)),
+        millis(group.round_trip(*node)),
+        millis(sync_time),
         remark,
     ]
+}
+
+fn millis(time: Option<Span>) -> Cell {
+    time.map_or(Cell::None, |time| Cell::Number(format!("{:.1}", time.0 as f64 / 1e3)))
 }
 
 pub(super) fn phase(phase: LeaderPhase) -> &'static str {
@@ -313,6 +333,7 @@ mod tests {
             memory,
             erasure: None,
             is_debug_build: false,
+            sync_time: None,
         }
     }
 

@@ -103,6 +103,24 @@ fn a_skewed_load_is_advised_on_and_then_balanced() {
 }
 
 #[test]
+fn leaders_follow_the_preferred_zone_and_status_shows_their_round_trips() {
+    let mut cluster = start("leaders_follow_the_preferred_zone", "abc");
+    let await_leaders = |cluster: &TestCluster, node: &str| {
+        cluster.await_output("leader", |output| ["g1", "g2"].iter().all(|group| has_line(output, &[group, node])));
+    };
+    cluster.assert_cli(2, "cluster placement set leader_zones=x", "no node is in zone `x`");
+    cluster.run_cli(0, "cluster placement set leader_zones=c");
+    await_leaders(&cluster, "n3");
+    cluster
+        .await_output("status --output json", |output| output.contains("round_trip_ms") && output.contains("sync_ms"));
+
+    let preferred = drachma_protocol::ids::NodeId(3);
+    cluster.local.stop(&[preferred]).unwrap();
+    cluster.start_node(preferred);
+    await_leaders(&cluster, "n3");
+}
+
+#[test]
 fn operators_need_force_to_fill_a_disk_or_a_zone() {
     let cluster = start("operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
     let output = cluster.run_cli(1, "group member replace n3 n4");

@@ -13,7 +13,7 @@ use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
-use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
+use drachma_protocol::placement::zones::{FIRST_PLACEMENT_GROUP, LEADER_ZONES_LIMIT};
 use drachma_protocol::time::Span;
 use toml::Spanned;
 
@@ -133,6 +133,7 @@ pub(super) fn settings(source: &ConfigSource<'_>) -> Result<Settings, SettingsEr
         own: OwnAddresses::default(),
         listed: nodes.clone(),
         zones,
+        leader_zones: leader_zones(source, &raw.placement)?,
         read_only,
         current_map: initial_map.clone(),
         initial_map,
@@ -271,6 +272,15 @@ fn zones(source: &ConfigSource<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String
         Ok((source.id(&node.id)?, super::zone(zone.get_ref()).map_err(|why| source.error(zone.span(), why))?))
     };
     raw.node.iter().filter_map(|node| Some((node, node.zone.as_ref()?))).map(zone).collect()
+}
+
+fn leader_zones(source: &ConfigSource<'_>, raw: &raw::Placement) -> Result<Option<Vec<String>>, SettingsError> {
+    let Some(zones) = &raw.leader_zones else { return Ok(None) };
+    if zones.get_ref().len() > LEADER_ZONES_LIMIT {
+        return Err(source.error(zones.span(), format!("leader_zones may have at most {LEADER_ZONES_LIMIT} zones")));
+    }
+    let check = |zone: &Spanned<String>| super::zone(zone.get_ref()).map_err(|why| source.error(zone.span(), why));
+    zones.get_ref().iter().map(check).collect::<Result<_, _>>().map(Some)
 }
 
 /// Adds the placement group to an initial map: on the configured nodes, or on the most suitable ones.

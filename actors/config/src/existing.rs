@@ -168,7 +168,7 @@ impl Settings {
     /// The same settings, in which all addresses and zones come from the cluster map.
     #[must_use]
     pub fn without_addresses(self) -> Settings {
-        Settings { listed: Vec::new(), zones: BTreeMap::new(), ..self }.derived()
+        Settings { listed: Vec::new(), zones: BTreeMap::new(), leader_zones: None, ..self }.derived()
     }
 
     /// The settings for a node without a configuration, from `text`, that of another node: the same timers, limits and
@@ -224,6 +224,7 @@ impl Settings {
         let zones = self.current_map.present_nodes().filter_map(|fact| Some((fact.node, fact.zone.clone()?))).collect();
         let mut shards = self.map.clone();
         shards.learn(self.current_map.owners.iter().copied());
-        Settings { initial_map, map: shards, zones, listed: self.nodes.clone(), ..self.clone() }
+        let leader_zones = self.current_map.leader_zones.as_ref().map(|fact| fact.zones.clone());
+        Settings { initial_map, map: shards, zones, leader_zones, listed: self.nodes.clone(), ..self.clone() }
     }
 }

@@ -143,6 +143,8 @@ pub struct Settings {
     listed: Vec<NodeSettings>,
     // The zones that the configuration gives. Each node publishes its own when it starts.
     zones: BTreeMap<NodeId, String>,
+    // The zones that the configuration prefers for leaders. A node publishes them if they have changed.
+    leader_zones: Option<Vec<String>>,
     // The read-only members that the configuration lists. Bootstrapping does not create them.
     read_only: Vec<(GroupId, NodeId)>,
     // The cluster map at bootstrap, and the newest known one.
@@ -373,6 +375,7 @@ impl Settings {
             nodes: self.listed.iter().chain([own]).map(|node| (node.id, node.address.clone())).collect(),
             seeds: Vec::new(),
             zone: self.zones.get(&node).cloned(),
+            leader_zones: self.leader_zones.clone(),
             genesis: self.genesis(GroupId::NONE),
             timers: self.timers,
             storage: self.storage,

@@ -19,6 +19,7 @@ impl Settings {
         self.initial_map = ClusterMap::bootstrap(addresses, groups).with_placement_group();
         self.clocks.retain(|(node, _)| nodes.contains(node));
         self.zones.clear();
+        self.leader_zones = None;
         self.read_only.clear();
         self.revalidated("--single")
     }

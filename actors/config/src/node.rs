@@ -33,6 +33,8 @@ pub struct NodeConfig {
     pub seeds: Vec<String>,
     /// The zone that it publishes; `None` keeps the one that it has published before, if any.
     pub zone: Option<String>,
+    /// The zones that are preferred for leaders; `None` keeps those that the cluster has.
+    pub leader_zones: Option<Vec<String>>,
     /// The initial state of every group, except for the group's id.
     pub genesis: Genesis,
     pub timers: Timers,

@@ -102,6 +102,7 @@ pub(super) struct Placement {
     pub(super) locality_bits: Value<Number>,
     pub(super) ranges: Option<Spanned<Vec<Spanned<Range>>>>,
     pub(super) shards_file: Value<String>,
+    pub(super) leader_zones: Option<Spanned<Vec<Spanned<String>>>>,
     pub(super) nodes: Option<Spanned<Vec<Spanned<String>>>>,
 }
 

@@ -117,7 +117,7 @@ fn write_immutable(
             writeln!(out, "read_only = [{}]", readers.join(", "))?;
         }
     }
-    write_placement(out, settings)?;
+    write_placement(out, settings, whole)?;
     let accounts = settings.accounts;
     let balance = settings.initial_balance;
     writeln!(out, "\n[data_set]\naccounts = {accounts}\ninitial_balance = \"{balance}\"")?;
@@ -222,8 +222,12 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     Ok(())
 }
 
-fn write_placement(out: &mut String, settings: &Settings) -> std::fmt::Result {
+fn write_placement(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
     writeln!(out, "\n[placement]")?;
+    if let Some(zones) = settings.leader_zones.as_ref().filter(|_| whole) {
+        let zones: Vec<String> = zones.iter().map(|zone| quote(zone)).collect();
+        writeln!(out, "leader_zones = [{}]", zones.join(", "))?;
+    }
     // Always written, so that neither other zones nor another version choose other nodes.
     if let Some(fact) = settings.initial_map.placement_group() {
         let nodes: Vec<String> = fact.voters.iter().map(|node| format!("\"{node}\"")).collect();

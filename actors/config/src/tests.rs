@@ -553,6 +553,22 @@ fn zones_are_checked_and_exported() {
 }
 
 #[test]
+fn the_preferred_zones_are_checked_and_reach_the_node() {
+    let with = |zones: &str| {
+        Settings::parse(
+            &zoned("abcabcabc").replace("shards = 64", &format!("shards = 64\nleader_zones = {zones}")),
+            "a",
+        )
+    };
+    let settings = Settings::parse(&with("['b', 'x']").unwrap().to_toml(), "again").unwrap();
+    assert_eq!(settings.node_config(NodeId(1), "d".into()).unwrap().leader_zones.unwrap(), ["b", "x"]);
+    assert_eq!(settings.layout_warnings(), ["leader_zones names `x`, but no node is in that zone"]);
+    assert_eq!(settings.bootstrap_toml(), with("[]").unwrap().bootstrap_toml(), "they may change later");
+    assert!(with("['a b']").unwrap_err().message.starts_with("a zone must have"));
+    assert!(with(&format!("{:?}", ["a"; 17])).unwrap_err().message.contains("at most 16"));
+}
+
+#[test]
 fn fewer_than_eight_shards_for_each_group_get_a_warning() {
     let with = |shards| Settings::parse(&super::SAMPLE.replace("shards = 64", &format!("shards = {shards}")), "a");
     assert_eq!([3, 23, 24].map(|shards| with(shards).unwrap().layout_warnings().len()), [0, 1, 0]);

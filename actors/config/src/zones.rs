@@ -20,7 +20,8 @@ pub fn zone(text: &str) -> Result<String, String> {
 
 impl Settings {
     /// Warnings about the layout in the [cluster map](Settings::cluster_map): a majority in one zone, too few shards,
-    /// or a node without a replica. The configured zones count, because the nodes publish them with their next start.
+    /// a node without a replica, or a preferred zone without a node. The configured zones count, because the nodes
+    /// publish them with their next start.
     /// They are not among the [warnings](Settings::warnings) that every command prints: a spare has no replica, and the
     /// number of shards is final.
     pub fn layout_warnings(&self) -> Vec<String> {
@@ -38,7 +39,9 @@ impl Settings {
         let idle = self.listed.iter().map(|node| node.id).filter(is_idle);
         let idle = idle.filter(|node| self.read_only.iter().all(|(_, member)| member != node));
         let idle = idle.map(|node| format!("{node} has no replica of any group"));
-        crowded.chain(too_few_shards(shards, groups).filter(|_| !is_fixed)).chain(idle).collect()
+        let empty = self.leader_zones.iter().flatten().filter(|zone| !map.has_zone(zone));
+        let empty = empty.map(|zone| format!("leader_zones names `{zone}`, but no node is in that zone"));
+        crowded.chain(too_few_shards(shards, groups).filter(|_| !is_fixed)).chain(idle).chain(empty).collect()
     }
 
     /// A map with the configured zones.

@@ -209,6 +209,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         nodes: nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect(),
         seeds: Vec::new(),
         zone: None,
+        leader_zones: None,
         genesis,
         timers: Timers {
             heartbeat: Span::from_millis(50),
@@ -498,6 +499,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         elections: 0,
         pre_votes: 0,
         old_copies: Vec::new(),
+        latency: Box::default(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

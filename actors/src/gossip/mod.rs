@@ -325,6 +325,11 @@ impl ClusterMapSync {
         self.change(Source::Operator, |_, draft| merged(draft.record_own_address(node, address, zone, now)));
     }
 
+    /// Records the preferred zones with which the node starts; see [`ClusterMap::record_configured_zones`].
+    pub fn on_configured_zones(&mut self, zones: &[String]) {
+        self.change(Source::Operator, |_, draft| merged(draft.record_configured_zones(zones)));
+    }
+
     /// Executes an operator's order. Respond only after [`Self::writes_left`] writes, also if it repeats an earlier
     /// one.
     pub fn order(&mut self, order: ClusterOrder) -> ClusterResult {

@@ -15,7 +15,9 @@ use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
 use super::forks::ForkDetector;
 use super::old_copies::OldCopies;
+use super::preference::LeaderPreference;
 use super::response_times::ResponseTimes;
+use super::round_trips::RoundTrips;
 use super::start_wait::StartWait;
 use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::membership::Membership;
@@ -42,6 +44,8 @@ pub(super) struct Common {
     pub(super) no_quorum: bool,
     pub(super) backoff: ElectionBackoff,
     pub(super) response_times: ResponseTimes,
+    pub(super) round_trips: RoundTrips,
+    pub(super) preference: LeaderPreference,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
 }

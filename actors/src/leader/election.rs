@@ -189,6 +189,7 @@ impl Context<'_> {
         self.effects.notice(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
+        common.preference.on_start_election(message, common.now);
         PhaseChange::Campaign
     }
 }
@@ -248,7 +249,7 @@ mod tests {
         let mut effects = Effects::new(at(1, RoleKind::Leader));
         let known = MembersApplied { members, leader: ballot(4, 2), applied: Slot(1) };
         let heard = HeartbeatSeen { ballot: ballot(4, 2), node: NodeId(2), succession: Vec::new() };
-        let start = StartElection { ballot: ballot(4, 2) };
+        let start = StartElection { ballot: ballot(4, 2), recent_moves: 0, is_requested: false };
         for (from, message) in [
             (at(1, RoleKind::Replica), Message::Local(LocalMessage::Members(known))),
             (at(1, RoleKind::Replica), Message::Local(LocalMessage::HeartbeatSeen(heard))),

@@ -8,7 +8,7 @@
 //!   [`candidate`] runs phase 1, with deadlines from [`response_times`]. [`start_wait`] and [`forks`] guard against
 //!   lost writes, and [`old_copies`] reports their cause.
 //! - **Leading.** [`leading`] runs phase 2: it sends `Accept`, and counts the acceptances. [`clocks`] determines the
-//!   date.
+//!   date. [`round_trips`] and [`preference`] tell it whether another voter should lead.
 
 mod backoff;
 mod candidate;
@@ -21,7 +21,9 @@ mod leading;
 mod old_copies;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
+mod preference;
 mod response_times;
+mod round_trips;
 mod start_wait;
 mod watchers;
 
@@ -30,7 +32,7 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{LatencyStatus, LeaderPhase, LeaderStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::{Promise, Refused};
 use drachma_protocol::model::{Grant, Member};
 use drachma_protocol::planted::planted;
@@ -150,6 +152,8 @@ impl Leader {
             no_quorum: false,
             backoff: ElectionBackoff::default(),
             response_times: ResponseTimes::default(),
+            round_trips: round_trips::RoundTrips::default(),
+            preference: preference::LeaderPreference::default(),
             answers: ReplyQueue::default(),
             config,
         };
@@ -230,6 +234,7 @@ impl Leader {
             old_copies: common.old_copies.nodes(common.now),
             members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
+            latency: Box::new(LatencyStatus { links: common.round_trips.status(common.now), avoided: Vec::new() }),
         };
         match &self.state {
             LeaderState::Following { .. } => status,
@@ -272,6 +277,7 @@ impl Leader {
                     let before = std::mem::replace(state, LeaderState::Following { until });
                     if let LeaderState::Leading(leading) = before {
                         leading.end(&mut cx);
+                        cx.common.preference.end_request();
                     }
                     if leads || notify {
                         cx.notify_following();
@@ -317,6 +323,7 @@ impl Leader {
         }
 
         let node = from.node;
+        let is_quarantined = self.is_quarantined;
         let (state, mut cx) = self.split(effects);
         match message {
             PaxosMessage::PreVoteRequest(request) => {
@@ -341,6 +348,15 @@ impl Leader {
                 let follows = matches!(state, LeaderState::Following { .. } | LeaderState::PreVote(_));
                 let next = cx.on_start_election(node, &message, follows);
                 planted!(Bug::HandoverWithoutPhaseOne => self.enter_as_appointed(next, effects), else next)
+            }
+            PaxosMessage::RoundTripProbe(probe) => {
+                let may_lead = !is_quarantined && cx.common.may_campaign();
+                cx.on_probe(node, &probe, may_lead);
+                PhaseChange::Stay
+            }
+            PaxosMessage::RoundTripReply(reply) => {
+                cx.common.round_trips.on_reply(node, reply, cx.common.now, cx.common.config.leader_timeout);
+                PhaseChange::Stay
             }
             PaxosMessage::Promise(promise) => self.on_promise(node, promise.into_inner(), effects),
             PaxosMessage::Refused(refused) => self.on_refused(node, &refused, effects),
@@ -543,6 +559,10 @@ impl Leader {
     fn on_link(&mut self, node: NodeId, up: bool, effects: &mut Effects) -> PhaseChange {
         let (state, mut cx) = self.split(effects);
         cx.common.failure_detector.on_link(node, up);
+        if !up && cx.common.membership.voter_nodes().contains(&node) {
+            // The leadership may have been moved here only so that this voter could restart.
+            cx.common.preference.end_request();
+        }
         if up && cx.common.membership.voter_nodes().contains(&node) {
             cx.common.backoff.reset(); // It may have restarted with another disk or version.
         }
@@ -633,6 +653,10 @@ impl Role for Leader {
                 }
                 PhaseChange::Stay
             }
+            Input::Map(map) => {
+                self.common.on_map(map);
+                PhaseChange::Stay
+            }
             Input::Timer => self.on_timer(effects),
             Input::Turn => {
                 self.on_turn(effects);
@@ -650,7 +674,6 @@ impl Role for Leader {
             | Input::Space(_)
             | Input::Groups(_)
             | Input::Owners(_)
-            | Input::Map(_)
             | Input::LogDamaged(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());

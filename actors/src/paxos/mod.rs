@@ -195,6 +195,8 @@ mod backlog_tests;
 mod hang_tests;
 pub(crate) mod horizon;
 #[cfg(test)]
+mod leader_choice_tests;
+#[cfg(test)]
 mod limit_tests;
 pub(crate) mod membership;
 pub(crate) mod peer_progress;

@@ -70,6 +70,9 @@ pub(crate) struct TestGroup {
     cut: BTreeSet<(NodeId, NodeId)>,
     // The nodes that are cut off from all others.
     lost: BTreeSet<NodeId>,
+    // The one-way delays of links, by the lower node and the higher one, and the messages that they hold back until then.
+    delays: BTreeMap<(NodeId, NodeId), Span>,
+    delayed: Vec<(Time, (Address, Address, PaxosMessage))>,
     requests: u64,
     answers: Vec<Response>,
     trace: Vec<String>,
@@ -135,6 +138,8 @@ impl TestGroup {
             wires: VecDeque::new(),
             cut: BTreeSet::new(),
             lost: BTreeSet::new(),
+            delays: BTreeMap::new(),
+            delayed: Vec::new(),
             requests: 0,
             answers: Vec::new(),
             trace: Vec::new(),
@@ -209,7 +214,12 @@ impl TestGroup {
     fn carry_out(&mut self, me: Address, effect: Effect) {
         match effect {
             Effect::Send { to, message } if to.node == me.node => self.local(me, to, message),
-            Effect::Send { to, message: Message::Paxos(message) } => self.wires.push_back((me, to, message)),
+            Effect::Send { to, message: Message::Paxos(message) } => {
+                match self.delays.get(&(me.node.min(to.node), me.node.max(to.node))) {
+                    Some(delay) => self.delayed.push((self.now + *delay, (me, to, message))),
+                    None => self.wires.push_back((me, to, message)),
+                }
+            }
             Effect::Send { message: Message::Txn(_), .. } => {}
             Effect::Send { .. } => panic!("local messages stay on their node"),
             Effect::Persist { token, records } => {
@@ -292,6 +302,11 @@ impl TestGroup {
                 self.step(to.node, to.role, Input::Turn);
             }
         }
+    }
+
+    /// Sets the round trip between two nodes.
+    pub(super) fn set_round_trip(&mut self, one: NodeId, other: NodeId, round_trip: Span) {
+        self.delays.insert((one.min(other), one.max(other)), Span(round_trip.0 / 2));
     }
 
     /// Whether the node leads and serves.
@@ -454,6 +469,8 @@ impl TestGroup {
 
     fn tick(&mut self, deliver: bool) {
         self.now = self.now + Span::from_millis(5);
+        let now = self.now;
+        self.wires.extend(self.delayed.extract_if(.., |(due, _)| *due <= now).map(|(_, wire)| wire));
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             for role in [RoleKind::Leader, RoleKind::Replica] {
                 let node = &self.nodes[&id];

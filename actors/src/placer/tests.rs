@@ -247,6 +247,7 @@ impl PlacerFixture {
             elections: 0,
             pre_votes: 0,
             old_copies: Vec::new(),
+            latency: Box::default(),
             clocks: None,
             differ: Vec::new(),
             members: members.cloned().map(Box::new),

@@ -65,6 +65,7 @@ Event {
     Admit = "admit",
     Admitted = "admitted",
     Agreed = "agreed",
+    BetterLeader = "better_leader",
     CatchUp = "catch_up",
     CaughtUp = "caught_up",
     ChangeMembers = "change_members",

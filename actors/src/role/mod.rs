@@ -187,7 +187,7 @@ pub enum Input {
     Groups(Vec<GroupFact>),
     /// Owners of shards in the node's cluster map. Coordinators get all of them after the groups, and new ones at once.
     Owners(Vec<Ownership>),
-    /// The node's cluster map. Only the placer gets it, after each change.
+    /// The node's cluster map. The leader and the placer get it when they start, and after each change.
     Map(Arc<ClusterMap>),
     /// Applying the entry at this slot panics. The replica applies nothing from there on, and the leader role does not
     /// campaign. `None` lifts the quarantine. Both roles get it before any other input.

@@ -56,6 +56,9 @@ pub struct GroupReport {
     /// The time that the group's thread has worked during [`GroupLoad::span`], in percent.
     pub busy: u8,
     pub load: GroupLoad,
+    /// The voters that should not lead, because they are slow or outside the preferred zones.
+    #[serde(default)]
+    pub avoided: Vec<NodeId>,
 }
 
 impl GroupReport {
@@ -82,6 +85,7 @@ impl GroupReport {
             silent,
             busy,
             load,
+            avoided: leader.latency.avoided.clone(),
         })
     }
 }

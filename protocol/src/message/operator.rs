@@ -26,7 +26,7 @@ use crate::message::placer::{
 };
 use crate::model::{Account, Action, Key, Members, Outcome, PostedTransfer, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
-use crate::time::Date;
+use crate::time::{Date, Span};
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
@@ -328,6 +328,29 @@ pub struct LeaderStatus {
     /// a majority and the group has continued, they stay listed for a day.
     #[serde(default)]
     pub old_copies: Vec<NodeId>,
+    #[serde(default)]
+    pub latency: Box<LatencyStatus>,
+}
+
+/// The round trips from a replica to the others, and a leader's conclusion from them.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct LatencyStatus {
+    /// The links to the voters that respond; on the leader also to the other replicas.
+    pub links: Vec<LinkStatus>,
+    /// On the leader: the voters that should not lead, because they are slow or outside the preferred zones.
+    pub avoided: Vec<NodeId>,
+}
+
+/// The round trip to another replica. It includes the time that both processes wait for a processor.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct LinkStatus {
+    pub node: NodeId,
+    /// The recent average.
+    pub round_trip: Span,
+    /// The shortest round trip of about the last day.
+    pub usual: Span,
+    /// Whether round trips keep taking much longer than usual.
+    pub is_slow: bool,
 }
 
 /// The date of a group, and the wall clocks of its members.
@@ -500,6 +523,9 @@ pub struct NodeStatus {
     /// Whether its program is a debug build, which is several times slower.
     #[serde(default)]
     pub is_debug_build: bool,
+    /// The average duration of its log's latest syncs; `None` before the first.
+    #[serde(default)]
+    pub sync_time: Option<Span>,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

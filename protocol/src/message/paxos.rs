@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use crate::durable::Durable;
-use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
+use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use crate::log::claim::Claims;
 use crate::log::lineage::{Lineage, LogMark, LogStart};
 use crate::log::record::RememberedAck;
 use crate::message::members::CopyProgress;
 use crate::message::memory::Pressure;
-use crate::time::{Date, Time};
+use crate::time::{Date, Span, Time};
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct, wire_tags};
 
 wire_newtype!(Time);
@@ -65,13 +65,16 @@ pub enum PaxosMessage {
     FilePiece(FilePiece),
     /// Replica to replica: tells a slow response to any of these requests from a lost one.
     Flow(FlowSignal),
+    /// Between leader roles: measures a round trip.
+    RoundTripProbe(RoundTripProbe),
+    RoundTripReply(RoundTripReply),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex,
     19 => ReadIndexReply, 20 => LogStart, 21 => FetchRows, 22 => HistoryRows, 23 => Claims, 24 => FetchFile,
-    25 => FilePiece, 26 => Flow,
+    25 => FilePiece, 26 => Flow, 27 => RoundTripProbe, 28 => RoundTripReply,
 });
 
 impl PaxosMessage {
@@ -112,6 +115,8 @@ impl PaxosMessage {
             | PaxosMessage::Flow(_)
             | PaxosMessage::FetchSnapshot(_)
             | PaxosMessage::SnapshotPiece(_)
+            | PaxosMessage::RoundTripProbe(_)
+            | PaxosMessage::RoundTripReply(_)
             | PaxosMessage::ReadIndex(_)
             | PaxosMessage::ReadIndexReply(_) => None,
             leader => leader.sender_ballot(),
@@ -453,8 +458,45 @@ wire_struct!(ChosenEntries { start, entries, chosen });
 pub struct StartElection {
     /// The leader's ballot. Ignored if a newer leader is known.
     pub ballot: Ballot,
+    /// If the leader has decided on this handover itself: the number of such handovers lately, including this one. It
+    /// determines how long the receiver rests before the next.
+    pub recent_moves: u8,
+    /// Whether an operator or the placer has named the receiver, which then counts as preferred for a while.
+    pub is_requested: bool,
 }
-wire_struct!(StartElection { ballot });
+wire_struct!(StartElection { ballot; recent_moves, is_requested });
+
+/// Measures the round trip to the receiver.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RoundTripProbe {
+    /// The time by the sender's clock.
+    pub sent_at: Time,
+    /// From the leader to a voter: the voters, which the receiver then probes itself.
+    pub voters: Vec<NodeId>,
+}
+wire_struct!(RoundTripProbe { sent_at, voters });
+
+/// The response to a [`RoundTripProbe`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RoundTripReply {
+    /// The probe's time.
+    pub sent_at: Time,
+    /// Whether the sender would campaign if it were asked to.
+    pub may_lead: bool,
+    /// The sender's round trips to those of the probe's voters that respond to it.
+    pub round_trips: Vec<PeerRoundTrip>,
+}
+wire_struct!(RoundTripReply { sent_at, may_lead, round_trips });
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct PeerRoundTrip {
+    pub node: NodeId,
+    /// The last measurement.
+    pub latest: Span,
+    /// The shortest measurement of about the last day.
+    pub usual: Span,
+}
+wire_struct!(PeerRoundTrip { node, latest, usual });
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct FetchSnapshot {

@@ -12,6 +12,7 @@
 use super::access::AccessVersion;
 use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
+use super::zones::LeaderZones;
 use crate::format::{FORMAT, OLDEST};
 use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
@@ -223,8 +224,10 @@ pub struct ClusterMap {
     /// The last [access list](super::access) that the node has stored, or that the cluster had when it was formatted.
     /// It is never merged from another map.
     pub access: Option<AccessVersion>,
+    /// The zones that are preferred for leaders, once they have been set.
+    pub leader_zones: Option<Box<LeaderZones>>,
 }
-wire_struct!(ClusterMap { nodes, groups, owners; access });
+wire_struct!(ClusterMap { nodes, groups, owners; access, leader_zones });
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct MergeResult {
@@ -258,9 +261,12 @@ pub enum ClusterOrder {
     AdoptMap(ClusterMap),
     /// Close a group that cannot close itself: one that has not begun, or a placement group that is lost.
     AbandonGroup(GroupId),
+    /// Change the zones that are preferred for leaders, unless the node knows of a later change.
+    PreferZones(LeaderZones),
 }
 wire_enum!(ClusterOrder {
     1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => BootstrapGroup, 5 => AdoptMap, 6 => AbandonGroup,
+    7 => PreferZones,
 });
 
 /// The result of a [`ClusterOrder`]. Only `Done` changes anything.
@@ -309,6 +315,7 @@ impl ClusterMap {
             && self.groups.len() <= GROUPS_LIMIT
             && self.nodes.iter().all(|fact| fact.address.len() <= ADDRESS_LIMIT)
             && self.nodes.iter().filter_map(|fact| fact.zone.as_ref()).all(|zone| is_zone_name(zone))
+            && self.leader_zones.as_deref().is_none_or(LeaderZones::is_valid)
             && self.owners.iter().all(|owner| usize::from(owner.shard.0) < SHARDS_LIMIT);
         if !is_sorted {
             Err("its facts are not sorted, or occur twice")
@@ -387,6 +394,7 @@ impl ClusterMap {
             self.merge_group(fact, &mut merged);
         }
         merged.is_new |= self.learn_owners(other.owners.iter().copied());
+        merged.is_new |= self.learn_leader_zones(other.leader_zones.as_deref());
         merged
     }
 
@@ -406,6 +414,7 @@ impl ClusterMap {
             groups: self.groups.iter().filter(|fact| other.lacks(fact)).cloned().collect(),
             owners: self.owners.iter().filter(is_newer_owner).copied().collect(),
             access: self.access.filter(|own| !other.access.is_some_and(|theirs| theirs.includes(*own))),
+            leader_zones: self.leader_zones.clone().filter(|_| self.leader_zones > other.leader_zones),
         }
     }
 
@@ -494,6 +503,11 @@ impl ClusterMap {
                 map.check().map(|()| drop(self.merge(&map))).map_err(|_| ClusterResult::Invalid(Nothing {}))
             }
             ClusterOrder::AbandonGroup(group) => self.abandon(group),
+            ClusterOrder::PreferZones(fact) if fact.is_valid() => {
+                self.learn_leader_zones(Some(&fact));
+                Ok(())
+            }
+            ClusterOrder::PreferZones(_) => Err(ClusterResult::Invalid(Nothing {})),
         };
         result.err().unwrap_or(ClusterResult::Done(Nothing {}))
     }

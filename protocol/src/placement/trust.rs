@@ -7,6 +7,7 @@
 //! |---|---|
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
+//! | the zones that are preferred for leaders | a member of any group |
 //! | a placement group, while the receiver has another open one | no node |
 //! | the [access list](super::access) | a full voter of the open placement group |
 //! | the removal of a node | a member of every group that still has the node |
@@ -174,6 +175,7 @@ impl MapTrust {
             }
         }
         merged.is_new |= is_member && map.learn_owners(other.owners.iter().copied());
+        merged.is_new |= is_member && map.learn_leader_zones(other.leader_zones.as_deref());
         merged
     }
 

@@ -1,10 +1,11 @@
-//! Spreads replicas over zones.
+//! Spreads replicas over zones, and names the zones that are preferred for leaders.
 
 use std::cmp::Reverse;
 
-use super::cluster::{ClusterMap, GroupFact};
+use super::cluster::{ClusterMap, GroupFact, is_zone_name};
 use crate::ids::{GroupId, NodeId};
 use crate::quorum::Quorum;
+use crate::wire::codec::wire_struct;
 
 /// The id of the placement group with which a cluster is bootstrapped. A successor has another one, so ask
 /// [`ClusterMap::placement_group`] instead of comparing with this.
@@ -13,7 +14,73 @@ pub const FIRST_PLACEMENT_GROUP: GroupId = GroupId(0);
 /// The number of replicas with which a placement group is bootstrapped, if there are enough nodes.
 const PLACEMENT_REPLICAS: usize = 3;
 
+/// The maximum number of zones that are preferred for leaders.
+pub const LEADER_ZONES_LIMIT: usize = 16;
+
+/// The setting `leader_zones`. It is a fact of the cluster map, so that every leader knows it, even while the placement
+/// group is down. The greater of two facts wins.
+#[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct LeaderZones {
+    /// The number of changes since the first value in `cluster.toml`.
+    pub version: u64,
+    /// The zones in which leaders should be; none for no preference.
+    pub zones: Vec<String>,
+    /// The last value in `cluster.toml`. A node that restarts with the same one does not undo an operator's change.
+    pub configured: Vec<String>,
+}
+wire_struct!(LeaderZones { version, zones, configured });
+
+impl LeaderZones {
+    pub(super) fn is_valid(&self) -> bool {
+        let is_list =
+            |zones: &[String]| zones.len() <= LEADER_ZONES_LIMIT && zones.iter().all(|zone| is_zone_name(zone));
+        is_list(&self.zones) && is_list(&self.configured)
+    }
+}
+
 impl ClusterMap {
+    /// The zones in which leaders should be; none for no preference.
+    pub fn preferred_zones(&self) -> &[String] {
+        self.leader_zones.as_ref().map_or(&[], |fact| &fact.zones)
+    }
+
+    /// Whether any node is in this zone.
+    pub fn has_zone(&self, zone: &str) -> bool {
+        self.present_nodes().any(|fact| fact.zone.as_deref() == Some(zone))
+    }
+
+    /// Whether a node is in a zone that is preferred for leaders.
+    pub fn is_preferred(&self, node: NodeId) -> bool {
+        self.zone(node).is_some_and(|zone| self.preferred_zones().iter().any(|preferred| preferred == zone))
+    }
+
+    /// The fact with which an operator changes the preferred zones.
+    pub fn next_leader_zones(&self, zones: Vec<String>) -> LeaderZones {
+        let last = self.leader_zones.as_deref().cloned().unwrap_or_default();
+        LeaderZones { version: last.version.saturating_add(1), zones, ..last }
+    }
+
+    /// Records the preferred zones in the `cluster.toml` of a node that starts, if they have changed there. Returns
+    /// whether the map has changed.
+    pub fn record_configured_zones(&mut self, zones: &[String]) -> bool {
+        let version = match &self.leader_zones {
+            Some(last) if last.configured == zones => return false,
+            Some(last) => last.version.saturating_add(1),
+            // The map may be that of a new disk, so this must not replace what the cluster knows.
+            None => 0,
+        };
+        self.learn_leader_zones(Some(&LeaderZones { version, zones: zones.to_vec(), configured: zones.to_vec() }))
+    }
+
+    /// Returns whether the fact was newer.
+    pub(super) fn learn_leader_zones(&mut self, fact: Option<&LeaderZones>) -> bool {
+        let is_newer = fact > self.leader_zones.as_deref();
+        if is_newer {
+            self.leader_zones = fact.cloned().map(Box::new);
+        }
+        is_newer
+    }
+
     /// The zone that has a majority of these voters, so that its outage stops their group. A single voter has none.
     pub fn majority_zone(&self, voters: &[NodeId]) -> Option<&str> {
         let zones = || voters.iter().filter_map(|node| self.zone(*node));
@@ -103,6 +170,33 @@ mod tests {
     #[test]
     fn with_fewer_than_three_nodes_the_placement_group_has_one_replica() {
         assert_eq!([founders(map("-", &[&[1]])), founders(map("--", &[&[1]]))], [[1], [1]]);
+    }
+
+    #[test]
+    fn the_latest_change_of_the_preferred_zones_wins() {
+        let zones = |name: &str| vec![name.to_owned()];
+        let mut running = map("abc", &[]);
+        assert!(running.record_configured_zones(&zones("a")));
+        running.learn_leader_zones(Some(&running.next_leader_zones(zones("b"))));
+        assert!(!running.record_configured_zones(&zones("a")), "a restart undoes nothing");
+
+        let mut new_disk = map("abc", &[]);
+        new_disk.record_configured_zones(&zones("a"));
+        assert!(!running.merge(&new_disk).is_new, "nor does a node with a new disk");
+        new_disk.merge(&running.newer_than(&new_disk));
+        assert_eq!(ids(&[1, 2]).into_iter().map(|node| new_disk.is_preferred(node)).collect::<Vec<_>>(), [false, true]);
+
+        assert!(running.record_configured_zones(&zones("c")));
+        assert_eq!(running.preferred_zones(), zones("c"));
+    }
+
+    #[test]
+    fn the_preferred_zones_are_limited() {
+        let mut map = map("abc", &[]);
+        for (count, is_valid) in [(LEADER_ZONES_LIMIT, true), (LEADER_ZONES_LIMIT + 1, false)] {
+            map.learn_leader_zones(Some(&map.next_leader_zones(vec!["a".to_owned(); count])));
+            assert_eq!(map.check().is_ok(), is_valid);
+        }
     }
 
     #[test]

@@ -57,18 +57,18 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::message::operator::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall,
     AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Counter, HistoryStatus, InDoubtPage,
-    InDoubtRow, KeysCall, KeysPage, KindPerformance, LeaderHandoverCall, LeaderHandoverDone, LeaderHandoverResult,
-    LeaderPhase, LeaderStatus, LedgerTotals, LocateAccountsCall, LocateAccountsPage, LogPage, MoveAccountsCall,
-    MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage, MovesPage, NoArguments,
-    NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest,
-    PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus, RunningClosing, ShardStatus,
-    ShardsPage, StuckClosing, Totals,
+    InDoubtRow, KeysCall, KeysPage, KindPerformance, LatencyStatus, LeaderHandoverCall, LeaderHandoverDone,
+    LeaderHandoverResult, LeaderPhase, LeaderStatus, LedgerTotals, LinkStatus, LocateAccountsCall, LocateAccountsPage,
+    LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage,
+    MovesPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall,
+    Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus,
+    RunningClosing, ShardStatus, ShardsPage, StuckClosing, Totals,
 };
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
-    FetchSnapshot, FilePiece, FlowSignal, Heartbeat, HeartbeatAck, HistoryRows, Missing, PreVoteReply, PreVoteRequest,
-    Prepare as PaxosPrepare, Promise, ReadIndex, ReadIndexReply, Refused as PaxosRefused, RollbackEvidence,
-    SnapshotPiece, Standing, StartElection, StateDigest, Synchronise,
+    FetchSnapshot, FilePiece, FlowSignal, Heartbeat, HeartbeatAck, HistoryRows, Missing, PeerRoundTrip, PreVoteReply,
+    PreVoteRequest, Prepare as PaxosPrepare, Promise, ReadIndex, ReadIndexReply, Refused as PaxosRefused,
+    RollbackEvidence, RoundTripProbe, RoundTripReply, SnapshotPiece, Standing, StartElection, StateDigest, Synchronise,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, InternalAnswer,
@@ -116,6 +116,7 @@ use drachma_protocol::placement::event::{
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::{MovedAccountTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
+use drachma_protocol::placement::zones::LeaderZones;
 use drachma_protocol::time::DateBasis;
 use drachma_protocol::wire::codec::{Decode, Nothing, from_slice, to_vec};
 use drachma_protocol::wire::frame::{FrameKind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
@@ -265,7 +266,7 @@ fn every_definition_matches_the_code() {
         ReleaseHold, List, ListFilter, ListPage, PendingTransfer, BalancesAt, IdRecord, Capacity,
         PingCall, PingDone, LeaderCall, LeaderDone, MoveOrder, Destination, Members, Member,
         MemberChange, ClusterMap, NodeFact, GroupFact, Ownership, MovedAccountTally, Location, MovedAccountList,
-        AccountOrder, AccountMove,
+        AccountOrder, AccountMove, LeaderZones, RoundTripProbe, RoundTripReply, PeerRoundTrip,
     );
     tolerant_records!(definitions, checked:
         NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress,
@@ -273,7 +274,7 @@ fn every_definition_matches_the_code() {
         Counter, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, InDoubtRow, Totals,
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
         LeaderHandoverCall, LeaderHandoverDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
-        GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus,
+        GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, LatencyStatus, LinkStatus,
         BootstrapInfo, ShardsPage, ShardStatus, MoveCall, MoveDone, MovesPage, MoveStatus, StuckClosing, RunningClosing,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus,
         MovedAccountsCall, MovedAccountsPage, LocateAccountsCall, LocateAccountsPage, AccountLocation, HistoryStatus,

@@ -42,6 +42,7 @@ struct NewerNodeStatus {
     memory: Box<drachma_protocol::message::memory::MemoryStatus>,
     erasure: Option<Box<drachma_protocol::message::erasure::ErasureStatus>>,
     is_debug_build: bool,
+    sync_time: Option<drachma_protocol::time::Span>,
     #[serde(default)]
     zone: Option<String>,
     #[serde(default)]
@@ -80,6 +81,7 @@ fn leader_status() -> LeaderStatus {
         elections: 1,
         pre_votes: 0,
         old_copies: Vec::new(),
+        latency: Box::default(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),
@@ -107,6 +109,7 @@ fn node_status() -> NodeStatus {
         memory: Box::default(),
         erasure: None,
         is_debug_build: true,
+        sync_time: None,
     }
 }
 
@@ -122,6 +125,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         memory,
         erasure,
         is_debug_build,
+        sync_time,
     } = node_status();
     let newer = |ActorStatus { group, role, depth, handled }| NewerActorStatus { group, role, depth, handled, busy };
     let actors = actors.into_iter().map(newer).collect();
@@ -136,6 +140,7 @@ fn newer_node_status(busy: bool, zone: Option<&str>, load: Vec<(GroupId, i64)>) 
         memory,
         erasure,
         is_debug_build,
+        sync_time,
         zone: zone.map(str::to_owned),
         load,
     }

@@ -11,7 +11,7 @@ pub use drachma_protocol::message::placer::PlacementPage;
 use drachma_protocol::message::placer::{EventSummary, EventsCall, PlacementCall};
 pub use drachma_protocol::placement::catalog::NodeMarker;
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
-use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
 pub use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::quorum::Quorum;
 use tokio::time::{Instant, sleep};
@@ -88,6 +88,18 @@ pub async fn keep_leader(admin: &Admin, group: GroupId) -> Result<(), Error> {
 /// If the placement group is down, or a value is not allowed.
 pub async fn set(admin: &Admin, values: Vec<(Setting, u64)>) -> Result<(), Error> {
     change(admin, CatalogOrder::Set(values)).await
+}
+
+/// Changes the zones that are preferred for leaders, as the next change after those in `map`. The nodes pass it on, so
+/// the placement group may be down.
+///
+/// # Errors
+/// If no node takes the change.
+pub async fn prefer_zones(admin: &Admin, map: &ClusterMap, zones: Vec<String>) -> Result<(), Error> {
+    let members = map.open_groups().flat_map(GroupFact::nodes).collect();
+    let results = order_all(admin, &members, ClusterOrder::PreferZones(map.next_leader_zones(zones))).await;
+    let is_taken = results.iter().any(|result| matches!(result, ClusterResult::Done(_)));
+    if is_taken { Ok(()) } else { Err(Error::SettingInvalid) }
 }
 
 /// Marks nodes; `None` clears their marks.

@@ -11,6 +11,7 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::Span;
 
 use crate::{Admin, Error, MemberState, Role};
 
@@ -102,6 +103,12 @@ impl SurveyedGroup {
     pub fn lag(&self, node: NodeId) -> Option<u64> {
         let (_, status) = self.leader()?;
         lag(&status.followers, node)
+    }
+
+    /// The average round trip from the leader to a replica that responds to it.
+    pub fn round_trip(&self, node: NodeId) -> Option<Span> {
+        let (_, status) = self.leader()?;
+        status.latency.links.iter().find(|link| link.node == node).map(|link| link.round_trip)
     }
 
     /// The progress of a replica that copies history files, if the leader hears it.

@@ -52,6 +52,8 @@ fn of_paxos(message: &PaxosMessage) -> Category {
         PaxosMessage::Heartbeat(_)
         | PaxosMessage::HeartbeatAck(_)
         | PaxosMessage::Commit(_)
+        | PaxosMessage::RoundTripProbe(_)
+        | PaxosMessage::RoundTripReply(_)
         | PaxosMessage::ReadIndex(_)
         | PaxosMessage::ReadIndexReply(_) => Category::Idle,
         PaxosMessage::Accept(accept) if only_advances_time(&accept.entry) => Category::Idle,

@@ -197,6 +197,8 @@ impl Description {
             PaxosMessage::Missing(m) => format!("ballot {}, from slot {}", m.ballot, m.from),
             PaxosMessage::StartElection(m) => format!("ballot {}", m.ballot),
             PaxosMessage::LogStart(m) => format!("the log begins at {}, {} applied", m.start, m.applied),
+            PaxosMessage::RoundTripProbe(m) => format!("at {} us", m.sent_at.0),
+            PaxosMessage::RoundTripReply(m) => format!("at {} us", m.sent_at.0),
             PaxosMessage::ReadIndex(m) => format!("at {} us", m.sent_at.0),
             PaxosMessage::ReadIndexReply(m) => format!("at {} us, {} chosen", m.request.sent_at.0, m.chosen),
             PaxosMessage::FetchChosen(m) => format!("from slot {}", m.from),

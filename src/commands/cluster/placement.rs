@@ -13,6 +13,7 @@ use drachma_protocol::model::Permission;
 use drachma_protocol::placement::cluster::{GroupFact, GroupStage};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::policy::{Policy, SettingUnit};
+use drachma_protocol::placement::zones::LEADER_ZONES_LIMIT;
 use drachma_protocol::time::Span;
 use drachma_tls::Directory;
 use serde_json::json;
@@ -26,6 +27,7 @@ use crate::cli::{Context, data_dir, placement_status};
 use crate::local::tls;
 
 const GROUP_COLUMNS: [&str; 5] = ["group", "voters", "witnesses", "read_only", "shards"];
+const LEADER_ZONES: &str = "leader_zones";
 
 /// `drachma cluster placement`.
 #[derive(Args, Clone, Debug)]
@@ -42,11 +44,11 @@ pub(crate) struct PlacementArgs {
 /// The commands that change the placement group.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum PlacementCommand {
-    /// Change settings of balancing and repair; without arguments, list them all
+    /// Change settings of leaders, balancing and repair; without arguments, list them all
     Set {
-        /// Such as `balance=on` or `dead_after=30m`
+        /// Such as `balance=on`, `dead_after=30m` or `leader_zones=a,b`
         #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
-        values: Vec<(Setting, u64)>,
+        values: Vec<Assignment>,
     },
     /// Replace a lost placement group with an empty one; the ledger is not affected
     Reset {
@@ -58,6 +60,13 @@ pub(crate) enum PlacementCommand {
         #[arg(long, value_name = "FILE", value_parser = crate::cli::files::local())]
         access: Option<PathBuf>,
     },
+}
+
+/// A setting with its new value.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Assignment {
+    Policy(Setting, u64),
+    LeaderZones(Vec<String>),
 }
 
 /// Runs the command.
@@ -159,7 +168,44 @@ fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
 }
 
 /// Changes the given settings and prints them. Without any, it prints all.
-async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
+async fn set(context: &Context, assignments: &[Assignment]) -> Outcome {
+    let mut values = Vec::new();
+    let mut zones = None;
+    for assignment in assignments {
+        match assignment {
+            Assignment::Policy(name, value) => values.push((*name, *value)),
+            Assignment::LeaderZones(names) => zones = Some(names.clone()),
+        }
+    }
+    let lists_all = assignments.is_empty();
+    let admin = &context.admin();
+    let map = if lists_all || zones.is_some() { Some(admin.cluster_map().await?) } else { None };
+    if let Some(map) = &map
+        && let Some(zone) = zones.iter().flatten().find(|zone| !map.has_zone(zone))
+    {
+        return Err(
+            Failure::usage(format!("no node is in zone `{zone}`")).hint("set `zone` in [[node]], or use --zone")
+        );
+    }
+
+    let mut rows = if lists_all || !values.is_empty() { set_policy(context, &values).await? } else { Vec::new() };
+    if let Some(map) = map {
+        if let Some(zones) = &zones {
+            placement::prefer_zones(admin, &map, zones.clone()).await?;
+        }
+        let zones = zones.as_deref().unwrap_or(map.preferred_zones());
+        rows.push(vec![
+            Cell::text(LEADER_ZONES),
+            Cell::maybe((!zones.is_empty()).then(|| zones.join(","))),
+            Cell::None,
+        ]);
+    }
+    output::print(context.format, &["setting", "value", "default"], &rows)?;
+    Ok(Exit::Done)
+}
+
+/// Changes settings of the placement group, and returns their rows. Without any, it returns the rows of all.
+async fn set_policy(context: &Context, values: &[(Setting, u64)]) -> Result<Vec<Vec<Cell>>, Failure> {
     // The last value of a setting counts.
     let last = |name| values.iter().rfind(|(named, _)| *named == name).copied();
     if let Some((_, cancel)) = last(Setting::DiskCancel) {
@@ -180,9 +226,7 @@ async fn set(context: &Context, values: &[(Setting, u64)]) -> Outcome {
         let [now, default] = [&policy, &Policy::default()].map(|policy| Cell::Text(format_value(name, policy)));
         vec![Cell::text(name.name()), now, default]
     };
-    let rows: Vec<_> = settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).collect();
-    output::print(context.format, &["setting", "value", "default"], &rows)?;
-    Ok(Exit::Done)
+    Ok(settings().filter(|name| values.is_empty() || last(*name).is_some()).map(row).collect())
 }
 
 /// Replaces a lost placement group by an empty one, and gives that the access list.
@@ -239,9 +283,17 @@ fn format_value(name: Setting, policy: &Policy) -> String {
 }
 
 /// Reads `NAME=VALUE`.
-fn parse_setting(text: &str) -> Result<(Setting, u64), String> {
+fn parse_setting(text: &str) -> Result<Assignment, String> {
     let (name, text) = text.split_once('=').ok_or("expected NAME=VALUE, such as `balance=on`")?;
-    let unknown = || format!("there is no setting `{name}`; they are {}", output::list(settings().map(Setting::name)));
+    if name == LEADER_ZONES {
+        let zones = text.split_terminator(',').map(drachma_config::zone).collect::<Result<Vec<_>, _>>()?;
+        if zones.len() > LEADER_ZONES_LIMIT {
+            return Err(format!("{name} may have at most {LEADER_ZONES_LIMIT} zones"));
+        }
+        return Ok(Assignment::LeaderZones(zones));
+    }
+    let names = settings().map(Setting::name).chain([LEADER_ZONES]);
+    let unknown = || format!("there is no setting `{name}`; they are {}", output::list(names));
     let setting = settings().find(|setting| setting.name() == name).ok_or_else(unknown)?;
     let (value, expected) = match setting.unit() {
         SettingUnit::Choice(words) => {
@@ -259,7 +311,7 @@ fn parse_setting(text: &str) -> Result<(Setting, u64), String> {
         }
     };
     let value = value.filter(|value| setting.unit().allows(*value));
-    value.map(|value| (setting, value)).ok_or_else(|| format!("{name} must be {expected}"))
+    value.map(|value| Assignment::Policy(setting, value)).ok_or_else(|| format!("{name} must be {expected}"))
 }
 
 /// The list for the successor of a lost placement group; `None` if the cluster has none, or the user cannot submit it.
@@ -299,15 +351,17 @@ mod tests {
         for name in settings() {
             assert_eq!(
                 parse_setting(&format!("{}={}", name.name(), format_value(name, &policy))),
-                Ok((name, policy.get(name)))
+                Ok(Assignment::Policy(name, policy.get(name)))
             );
         }
+        assert_eq!(parse_setting("leader_zones="), Ok(Assignment::LeaderZones(Vec::new())));
         let cases = [
             ("balance", "NAME=VALUE"),
             ("x=1", "dead_after"),
             ("balance=1", "off, advise"),
             ("up_for=0", "with a unit"),
             ("disk_limit=101", "0 to 100"),
+            ("leader_zones=a,,b", "a zone must have"),
         ];
         for (text, part) in cases {
             assert!(parse_setting(text).unwrap_err().contains(part), "{text}");

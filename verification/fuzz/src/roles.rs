@@ -237,7 +237,7 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 disk: [Pressure::None, Pressure::Full, Pressure::Exhausted][(round % 7).saturating_sub(4) as usize],
             })
         }
-        (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
+        (true, 5) => PaxosMessage::StartElection(StartElection { ballot, recent_moves: 0, is_requested: false }),
         (true, 6) if draw.once_in(2) => {
             PaxosMessage::ReadIndex(ReadIndex { nonce: draw.number(), sent_at: Time(draw.number()) })
         }

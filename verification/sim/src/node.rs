@@ -434,6 +434,7 @@ impl Node {
             });
         }
         self.notify_groups(first);
+        self.notify_map(first);
     }
 
     /// Gives the groups of its map to the roles that talk to other groups, from the role slot `first` on.
@@ -447,10 +448,13 @@ impl Node {
         self.notify_owners(first, &self.map_sync.draft().owners.clone());
     }
 
-    /// Gives the map on its disk to its placers.
-    pub fn notify_placers(&mut self) {
-        for role_slot in self.role_slots.iter_mut().filter(|role_slot| role_slot.address.role == RoleKind::Placer) {
-            role_slot.mailbox.push_back(Input::Map(self.disk.map.clone().into()));
+    /// Gives the map on its disk to its leaders and placers, from the role slot `first` on.
+    pub fn notify_map(&mut self, first: usize) {
+        let map = Arc::new(self.disk.map.clone());
+        for role_slot in &mut self.role_slots[first..] {
+            if matches!(role_slot.address.role, RoleKind::Leader | RoleKind::Placer) {
+                role_slot.mailbox.push_back(Input::Map(map.clone()));
+            }
         }
     }
 

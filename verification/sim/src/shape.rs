@@ -143,6 +143,10 @@ impl ClusterShape {
         for fact in &mut map.nodes {
             fact.zone = self.zone(fact.node);
         }
+        // Some clusters with zones prefer one of them for their leaders.
+        if self.zones > 3 {
+            map.record_configured_zones(&["z2".to_owned()]);
+        }
         if self.has_placement { map.with_placement_group() } else { map }
     }
 

@@ -1,6 +1,7 @@
-//! Watches the node's disk: its free space, whether it responds, and whether its files are still there.
+//! Watches the node's disk: its free space, whether and how fast it responds, and whether its files are still there.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,10 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// An idle disk is synced at every n-th measurement, so that a hang is noticed before the disk is needed.
 const PROBE_EVERY: u64 = 3;
 const GIB: u64 = 1 << 30;
+/// A disk is slow if this many measurements in a row have found slow syncs. Fewer may be a burst of other writes.
+const SLOW_MEASUREMENTS: usize = 5;
+/// After this time without a sync, the disk's speed is unknown.
+const SYNCS_OUTDATED_AFTER: Span = Span::from_millis(30_000);
 
 /// The results of [`watch`].
 #[derive(Debug, Default)]
@@ -21,6 +26,43 @@ pub(crate) struct DiskWatch {
     space: Cell<Option<DiskSpace>>,
     // When the last measurement ended that found the disk working.
     last_healthy: Cell<Option<Time>>,
+    pub(super) syncs: RefCell<SyncTimes>,
+}
+
+/// The durations of the log's syncs.
+#[derive(Debug, Default)]
+pub(super) struct SyncTimes {
+    // The totals at the last measurement that found new syncs, and its time.
+    count: u64,
+    micros: u64,
+    measured_at: Time,
+    // The average of each of the last such measurements.
+    averages: VecDeque<Span>,
+}
+
+impl SyncTimes {
+    /// Takes the number of all syncs so far, and their total duration.
+    fn record(&mut self, count: u64, micros: u64, now: Time) {
+        let Some(average) = micros.saturating_sub(self.micros).checked_div(count.saturating_sub(self.count)) else {
+            return;
+        };
+        if self.averages.len() == SLOW_MEASUREMENTS {
+            self.averages.pop_front();
+        }
+        self.averages.push_back(Span(average));
+        self.count = count;
+        self.micros = micros;
+        self.measured_at = now;
+    }
+
+    pub(super) fn latest(&self) -> Option<Span> {
+        self.averages.back().copied()
+    }
+
+    pub(super) fn keep_exceeding(&self, limit: Span, now: Time) -> bool {
+        let is_known = self.averages.len() == SLOW_MEASUREMENTS && now.since(self.measured_at) < SYNCS_OUTDATED_AFTER;
+        is_known && self.averages.iter().all(|average| *average > limit)
+    }
 }
 
 impl DiskWatch {
@@ -54,6 +96,9 @@ pub(crate) async fn watch(log: Arc<dyn NodeStorage>, clock: Clock, results: Rc<D
     results.last_healthy.set(Some(clock.now()));
     for round in 1.. {
         log.inspect();
+        let counters = log.counters();
+        let total = |wanted: &str| counters.iter().find(|(name, _)| *name == wanted).map_or(0, |(_, value)| *value);
+        results.syncs.borrow_mut().record(total("log_syncs"), total("log_sync_us"), clock.now());
         let progress = log.progress();
         let has_written = progress.batches != before.batches;
         let is_stuck = !has_written && before.is_busy;
@@ -76,6 +121,23 @@ pub(crate) async fn watch(log: Arc<dyn NodeStorage>, clock: Clock, results: Rc<D
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_is_slow_only_while_its_syncs_keep_taking_long() {
+        let is_slow_after = |millis: &[u64], idle: Span| {
+            let mut syncs = SyncTimes::default();
+            for took in millis {
+                syncs.record(syncs.count + 2, syncs.micros + 2_000 * took, Time(0));
+                syncs.record(syncs.count, syncs.micros, Time(0));
+            }
+            assert_eq!(syncs.latest().map(Span::as_millis), millis.last().copied());
+            syncs.keep_exceeding(Span::from_millis(125), Time(0) + idle)
+        };
+        assert!(is_slow_after(&[1, 200, 200, 200, 200, 200], Span(0)));
+        assert!(!is_slow_after(&[200; 4], Span(0)) && !is_slow_after(&[1, 1, 1, 1, 9_000], Span(0)));
+        assert!(!is_slow_after(&[200, 200, 200, 200, 200, 1], Span(0)));
+        assert!(!is_slow_after(&[200; 5], SYNCS_OUTDATED_AFTER));
+    }
 
     #[test]
     fn the_warning_comes_well_before_the_disk_is_full() {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use drachma_protocol::message::erasure::ErasureStatus;
-use drachma_protocol::time::Timestamp;
+use drachma_protocol::time::{Span, Timestamp};
 
 use super::disk::{self, DiskWatch};
 use super::problems::{NodeHealth, RecentGrowth};
@@ -15,6 +15,8 @@ use crate::roles::group::NodeEnvironment;
 #[derive(Default)]
 pub(super) struct HealthWatch {
     disk: Rc<DiskWatch>,
+    // Syncs that keep taking this long are a problem.
+    slow_sync: Span,
     duplicates: RecentGrowth,
     oversized: RecentGrowth,
     lost_lines: RecentGrowth,
@@ -24,11 +26,17 @@ pub(super) struct HealthWatch {
 }
 
 impl HealthWatch {
-    /// Begins to watch the disk, until the node stops.
-    pub(super) fn start(node: &NodeEnvironment) -> HealthWatch {
-        let watch = HealthWatch::default();
+    /// Begins to watch the disk, until the node stops. What counts as slow follows `leader_timeout`, which operators
+    /// raise on slow machines.
+    pub(super) fn start(node: &NodeEnvironment, leader_timeout: Span) -> HealthWatch {
+        let watch = HealthWatch { slow_sync: Span(leader_timeout.0 / 2), ..HealthWatch::default() };
         node.tasks.spawn(disk::watch(node.log.clone(), node.clock, watch.disk.clone()));
         watch
+    }
+
+    /// The average duration of the log's latest syncs.
+    pub(super) fn sync_time(&self) -> Option<Span> {
+        self.disk.syncs.borrow().latest()
     }
 
     pub(super) fn sample(
@@ -50,6 +58,7 @@ impl HealthWatch {
             memory: Some(memory.status()),
             settings: memory.settings(),
             stalled: self.disk.stalled_for(now),
+            slow_syncs: self.sync_time().filter(|_| self.disk.syncs.borrow().keep_exceeding(self.slow_sync, now)),
             damage: log.damage(),
             links: reachability.peers(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),

@@ -83,13 +83,18 @@ struct Waiters {
 }
 
 impl Monitor {
-    pub(crate) fn start(node: &NodeEnvironment, map_sync: Rc<MapSyncDriver>, supported_format: u8) -> Monitor {
+    pub(crate) fn start(
+        node: &NodeEnvironment,
+        map_sync: Rc<MapSyncDriver>,
+        supported_format: u8,
+        leader_timeout: Span,
+    ) -> Monitor {
         Monitor {
             node: node.clone(),
             map_sync,
             supported_format,
             traffic: Traffic::new(node.clock),
-            health: HealthWatch::start(node),
+            health: HealthWatch::start(node, leader_timeout),
             problems: ProblemTracker::default(),
             reporter: LoadReporter::default(),
             erasure: None,
@@ -116,6 +121,7 @@ impl Monitor {
             memory: memory.status().into(),
             erasure: self.erasure.clone().map(Box::new),
             is_debug_build: cfg!(debug_assertions),
+            sync_time: self.health.sync_time(),
         }
     }
 

@@ -339,11 +339,15 @@ async fn assemble(
     if let Some(address) = address {
         map_sync.with(|map_sync, _| map_sync.on_start(address, config.zone.as_deref(), clock.date()));
     }
+    if let Some(zones) = &config.leader_zones {
+        map_sync.with(|map_sync, _| map_sync.on_configured_zones(zones));
+    }
     map_sync.load_access(log.access(), security.as_deref());
     tasks.spawn(map_sync.clone().store_access(log.clone(), security.clone()));
 
     // The gateway, with the monitor.
-    let monitor = Monitor::start(&environment, map_sync.clone(), config.storage.supported_format);
+    let monitor =
+        Monitor::start(&environment, map_sync.clone(), config.storage.supported_format, config.timers.leader_timeout);
     let outage = OutageFlags {
         is_cut_off: monitor.is_cut_off.clone(),
         is_isolated: environment.reachability.is_isolated.clone(),

@@ -52,6 +52,7 @@ pub(super) struct Follower {
     last_backlog: Time,
     // The time from a heartbeat to its response, which waits for no disk.
     pub(super) round_trip: DelayEstimate,
+    pub(super) fitness: Fitness,
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
     pub(super) members: ReplicaId,
@@ -74,6 +75,15 @@ struct Resent {
     slots: Range<Slot>,
     // The last round that began before they were sent.
     round: u64,
+}
+
+/// How well a follower would lead, the best first.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Fitness {
+    Preferred,
+    #[default]
+    Ordinary,
+    Slow,
 }
 
 /// The state of a follower's disk and memory.
@@ -346,11 +356,11 @@ impl Followers {
             && self.has_quorum_below(Pressure::Exhausted, common)
     }
 
-    /// The order in which members should campaign if this leader fails: the longest log first.
+    /// The order in which members should campaign if this leader fails: by fitness, and then the longest log first.
     pub(super) fn succession(&self) -> Vec<ReplicaId> {
         let mut order: Vec<(NodeId, &Follower)> =
             self.iter().filter(|(node, follower)| *node != self.own && !follower.is_witness()).collect();
-        order.sort_by_key(|(node, follower)| (std::cmp::Reverse(follower.accepted), *node));
+        order.sort_by_key(|(node, follower)| (follower.fitness, std::cmp::Reverse(follower.accepted), *node));
         order.into_iter().filter_map(|(_, follower)| follower.voter).collect()
     }
 
@@ -389,6 +399,12 @@ impl Followers {
         let timeout = follower.silence_limit(common.config.leader_timeout);
         if excuses_silence(backlog, follower.last_heard, timeout, common.now) {
             follower.last_backlog = common.now;
+        }
+    }
+
+    pub(super) fn set_fitness(&mut self, fitness_of: impl Fn(NodeId) -> Fitness) {
+        for (node, follower) in &mut self.all {
+            follower.fitness = fitness_of(*node);
         }
     }
 

@@ -1,4 +1,5 @@
-//! Hands leadership over at an operator's request, at shutdown, before this node is removed, or when its disk is full.
+//! Hands leadership over at an operator's request, at shutdown, before this node is removed, when its disk is full, or
+//! to a [better leader](super::leader_choice).
 //!
 //! The steps are those of Raft (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section 3.10), and each may
 //! fail:
@@ -46,6 +47,8 @@ struct LeaderHandover {
     to: NodeId,
     fallback: Fallback,
     requesters: Vec<Origin>,
+    // See [`StartElection::recent_moves`].
+    recent_moves: u8,
     // When the current step fails.
     until: Time,
     // Whether the successor is up to date and was told to take over.
@@ -70,6 +73,19 @@ pub(super) enum HandoverAction {
     Resume,
     /// Follow until this time, because another ballot was promised meanwhile.
     Follow(Time),
+}
+
+impl LeaderHandover {
+    fn new(
+        to: NodeId,
+        fallback: Fallback,
+        requesters: Vec<Origin>,
+        replication: &Replication,
+        common: &Common,
+    ) -> LeaderHandover {
+        let until = common.now + replication.timeout_for(1, common);
+        LeaderHandover { to, fallback, requesters, recent_moves: 0, until, is_notified: false, superseded: false }
+    }
 }
 
 impl LeaderHandovers {
@@ -102,6 +118,7 @@ impl LeaderHandovers {
         }
         let own = KnownLeader { ballot: replication.ballot(), node: cx.common.config.node };
         if call.target == Some(cx.common.config.node) {
+            cx.common.preference.on_request(cx.common.now);
             return answer(origin, LeaderHandoverResult::Already, own, cx.effects);
         }
         if is_busy {
@@ -149,10 +166,20 @@ impl LeaderHandovers {
         replication: &Replication,
         cx: &mut Context<'_>,
     ) {
+        self.start(LeaderHandover::new(to, fallback, requesters, replication, cx.common), replication, cx);
+    }
+
+    /// Begins a handover that this leader has decided on, as the last of these recent moves.
+    pub(super) fn begin_move(&mut self, to: NodeId, recent_moves: u8, replication: &Replication, cx: &mut Context<'_>) {
+        let handover = LeaderHandover::new(to, Fallback::GiveUp, Vec::new(), replication, cx.common);
+        self.start(LeaderHandover { recent_moves, ..handover }, replication, cx);
+    }
+
+    fn start(&mut self, handover: LeaderHandover, replication: &Replication, cx: &mut Context<'_>) {
+        let to = handover.to;
         assert!(self.open.is_none(), "only one handover at a time");
         assert!(to != cx.common.config.node, "a leader hands over to another node");
-        let until = cx.common.now + replication.timeout_for(1, cx.common);
-        self.open = Some(LeaderHandover { to, fallback, requesters, until, is_notified: false, superseded: false });
+        self.open = Some(handover);
         let log = replication.log();
         cx.effects.notice(Event::LeaderHandover, format!("to {to}, {} of {}", log.chosen(), log.length()));
         self.notify_successor(replication, cx);
@@ -168,7 +195,8 @@ impl LeaderHandovers {
         open.until = cx.common.now + replication.timeout_for(COMMITS_PER_ELECTION, cx.common);
         // Without this, the successor would have to request the chosen length before it can lead.
         replication.send_commit(open.to, cx);
-        let message = StartElection { ballot: replication.ballot() };
+        let is_requested = open.fallback == Fallback::GiveUp && !open.requesters.is_empty();
+        let message = StartElection { ballot: replication.ballot(), recent_moves: open.recent_moves, is_requested };
         cx.effects.send_paxos(open.to, RoleKind::Leader, PaxosMessage::StartElection(message));
     }
 
@@ -264,7 +292,11 @@ impl LeaderHandovers {
 }
 
 /// Checks whether a follower can take over; otherwise returns the reason.
-fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderHandoverResult> {
+pub(super) fn check_successor(
+    node: NodeId,
+    replication: &Replication,
+    common: &Common,
+) -> Result<(), LeaderHandoverResult> {
     let follower = replication.followers.get(node).ok_or(LeaderHandoverResult::NotMember)?;
     let voter = common.membership.known().and_then(|members| members.voter(node));
     if voter.is_none_or(|voter| voter.incarnation.is_witness()) {
@@ -278,11 +310,12 @@ fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> 
     if is_ready { Ok(()) } else { Err(LeaderHandoverResult::Lagging) }
 }
 
-/// The most up-to-date follower that can take over, `except` these.
+/// The fittest and then most up-to-date follower that can take over, `except` these.
 pub(super) fn best_successor(except: &[NodeId], replication: &Replication, common: &Common) -> Option<NodeId> {
     let others = replication.followers.iter().filter(|(node, _)| *node != common.config.node && !except.contains(node));
     let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
-    fit.max_by_key(|(node, follower)| (follower.accepted, std::cmp::Reverse(*node))).map(|(node, _)| node)
+    fit.min_by_key(|(node, follower)| (follower.fitness, std::cmp::Reverse(follower.accepted), *node))
+        .map(|(node, _)| node)
 }
 
 /// Whether the successor has all entries, and all of them are chosen.

@@ -9,8 +9,9 @@
 //!   responds to them. [`gathering`] lets small commands wait, [`shares`] paces large ones, and [`load_shedding`]
 //!   refuses writes when memory or disks are full.
 //! - **Levels.** [`reads`] confirms linearizable reads, and [`consistency_levels`] implements the other levels.
-//! - **The group.** [`health`] decides when to step down, [`leader_handover`] hands leadership over, and [`digests`]
-//!   compares the replicas' states. [`member_change`] executes the changes of [`member_plan`] and [`upgrade`].
+//! - **The group.** [`health`] decides when to step down, [`leader_choice`] finds a better leader, and
+//!   [`leader_handover`] hands leadership over. [`digests`] compares the replicas' states. [`member_change`]
+//!   executes the changes of [`member_plan`] and [`upgrade`].
 //!
 //! # Invariants
 //!
@@ -28,6 +29,7 @@ mod digests;
 mod followers;
 mod gathering;
 mod health;
+mod leader_choice;
 mod leader_handover;
 mod load_shedding;
 mod log_clock;
@@ -54,8 +56,9 @@ use drachma_protocol::message::command::{Command, EntryContent, LeaderStart};
 use drachma_protocol::message::memory::Pressure;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus};
 use drachma_protocol::message::paxos::{Accepted, HeartbeatAck, Promise, Refused};
+use drachma_protocol::model::Members;
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Date, Time};
+use drachma_protocol::time::{Date, Span, Time};
 
 use super::candidate::{ElectionResult, PromisedReplica};
 use super::common::{Common, Context, KnownLeader, PhaseChange};
@@ -67,6 +70,7 @@ use commands::{Commands, OVERLOADED};
 use consistency_levels::PendingAcks;
 use digests::Digests;
 use health::LeaderHealth;
+use leader_choice::{ChoiceAction, LeaderChoice};
 use leader_handover::{Fallback, HandoverAction, LeaderHandovers};
 use log_clock::LogClock;
 use member_change::{ChangeAction, MemberChanges};
@@ -85,6 +89,7 @@ pub(super) struct Leading {
     rounds: ReadRounds,
     acks: PendingAcks,
     health: LeaderHealth,
+    choice: LeaderChoice,
     // Nothing is proposed while a handover is in progress.
     handovers: LeaderHandovers,
     members: MemberChanges,
@@ -139,6 +144,7 @@ impl Leading {
             rounds: ReadRounds::default(),
             acks: PendingAcks::default(),
             health,
+            choice: LeaderChoice::default(),
             handovers: LeaderHandovers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),
@@ -244,6 +250,7 @@ impl Leading {
     }
 
     pub(super) fn on_client(&mut self, origin: Origin, call: ClientCall, cx: &mut Context<'_>) {
+        self.choice.on_request();
         match call {
             ClientCall::LeaderHandover(call) => {
                 self.handovers.on_call(origin, call, self.members.is_exclusive(), &self.replication, cx);
@@ -316,6 +323,7 @@ impl Leading {
         }
         self.advance_member_changes(cx);
 
+        let lateness = now.since(self.health.deadline());
         if self.health.is_due(cx.common) {
             cx.effects.timer(Timer::LeaderQuorumCheck);
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
@@ -328,9 +336,27 @@ impl Leading {
             if self.is_serving() && !self.members.is_exclusive() {
                 self.handovers.leave_full_disk(&self.replication, cx);
             }
+            self.seek_better_leader(lateness, cx);
         }
         self.rounds.on_timer(&mut self.replication, cx);
         PhaseChange::Stay
+    }
+
+    /// Hands over if another voter should lead. The regular check that calls this came `lateness` after its time.
+    fn seek_better_leader(&mut self, lateness: Span, cx: &mut Context<'_>) {
+        let is_settled = !self.members.is_exclusive() && cx.common.membership.known().is_some_and(Members::is_settled);
+        // A successor would not know that the states differ, and would write again.
+        let may_move = self.is_serving() && is_settled && !self.handovers.is_open() && self.diverged().is_empty();
+        match self.choice.on_check(lateness, may_move, &mut self.replication, cx) {
+            ChoiceAction::Continue => {}
+            ChoiceAction::Resume => {
+                self.start_read_round(cx);
+                self.propose(cx);
+            }
+            ChoiceAction::HandOver { to, recent_moves } => {
+                self.handovers.begin_move(to, recent_moves, &self.replication, cx);
+            }
+        }
     }
 
     /// Whether another entry may be proposed.
@@ -338,7 +364,8 @@ impl Leading {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
         let is_stopped = self.handovers.is_open() || self.members.is_exclusive() || !self.diverged().is_empty();
-        !is_stopped && !self.replication.clock.lacks_date() && !self.health.lags() && self.replication.has_capacity()
+        let waits = self.choice.holds_requests() || self.replication.clock.lacks_date() || self.health.lags();
+        !is_stopped && !waits && self.replication.has_capacity()
     }
 
     /// Fills the pipeline. A batch is closed when there is space for it, so an idle group adds no delay, and a busy one
@@ -352,7 +379,9 @@ impl Leading {
             let slot = self.replication.log().length();
             let now = cx.common.now;
             let Some(commands) = self.commands.next_entry(slot, now, cx.effects) else { return };
-            bytes += self.replication.append(EntryContent::Commands(commands), cx);
+            let size = self.replication.append(EntryContent::Commands(commands), cx);
+            self.choice.on_proposed(size);
+            bytes += size;
         }
         cx.effects.push(Effect::Continue);
     }
@@ -432,7 +461,7 @@ impl Leading {
 
     /// Begins a round for the reads and other requests that have arrived, unless too many are in progress.
     fn start_read_round(&mut self, cx: &mut Context<'_>) {
-        if !self.is_serving() {
+        if !self.is_serving() || self.choice.holds_requests() {
             return;
         }
         // The successor in a handover will confirm them, or this leader if the handover fails.
@@ -638,7 +667,8 @@ impl Leading {
         cx.common.answers.send(taken.chain(others.map(|origin| (origin, refusal.clone()))), cx.effects);
     }
 
-    pub(super) fn status(&self, common: &Common, status: LeaderStatus) -> LeaderStatus {
+    pub(super) fn status(&self, common: &Common, mut status: LeaderStatus) -> LeaderStatus {
+        status.latency.avoided = leader_choice::avoided(&self.replication, common);
         LeaderStatus {
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
             waiting: self.commands.len() as u64,

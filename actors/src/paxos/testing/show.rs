@@ -49,6 +49,8 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::Refused(m) => format!("{} promised {}", m.ballot, m.promised),
         PaxosMessage::Missing(m) => format!("{} synchronised {} from {}", m.ballot, m.synchronised, m.from),
         PaxosMessage::StartElection(m) => format!("{}", m.ballot),
+        PaxosMessage::RoundTripProbe(m) => format!("at {}", m.sent_at.0),
+        PaxosMessage::RoundTripReply(m) => format!("at {}", m.sent_at.0),
         PaxosMessage::ReadIndex(m) => format!("at {}", m.sent_at.0),
         PaxosMessage::ReadIndexReply(m) => format!("at {} chosen {}", m.request.sent_at.0, m.chosen),
         PaxosMessage::LogStart(m) => format!("{}, applied {} after {}", m.start, m.applied, m.leader),

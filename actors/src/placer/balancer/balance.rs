@@ -108,7 +108,8 @@ fn instability(observer: &LoadObserver, group: MeasuredGroup<'_>, input: &Balanc
 }
 
 /// Proposes a handover from a node that leads at least two groups more than the new leader. Each handover
-/// lowers the sum of the squares of these counts, so balancing converges.
+/// lowers the sum of the squares of these counts, so balancing converges. It never chooses a voter that is slow or
+/// outside the preferred zones, from which the group would move its leader away again.
 fn move_leader(
     observer: &LoadObserver,
     groups: &[MeasuredGroup<'_>],
@@ -129,7 +130,7 @@ fn move_leader(
             .voters
             .iter()
             .copied()
-            .filter(|node| !fact.witnesses.contains(node))
+            .filter(|node| !fact.witnesses.contains(node) && !state.avoided.contains(node))
             .min_by_key(|node| count(*node))?;
         let is_due = count(state.leader) >= count(to) + 2 && has_rested(fact.group);
         (is_due && instability(observer, *group, input).is_none()).then_some((fact.group, state.leader, to))

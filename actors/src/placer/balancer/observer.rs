@@ -62,6 +62,8 @@ pub(super) struct GroupState {
     pub(super) reported: Time,
     /// The members that its leaders do not hear, each with the time since which all reports have said so.
     pub(super) silent: BTreeMap<NodeId, Time>,
+    /// The voters that should not lead, according to its leader.
+    pub(super) avoided: Vec<NodeId>,
     /// Its shards, as of the last report that agreed with the map.
     pub(super) shards: Vec<ShardSize>,
     /// Whether the next report continues the period.
@@ -177,6 +179,7 @@ impl LoadObserver {
             ballot: report.ballot,
             reported: now,
             silent,
+            avoided: fact.voters.iter().copied().filter(|node| report.avoided.contains(node)).collect(),
             shards: if matches_map { load.shards.clone() } else { known_shards },
             continues: matches_map,
             latest: None,

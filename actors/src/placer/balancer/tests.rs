@@ -47,6 +47,8 @@ struct Cluster {
     down: Vec<NodeId>,
     cut_from_placer: Vec<NodeId>,
     cut_from_leaders: Vec<NodeId>,
+    /// The voters that the leaders report as slow, or as outside the preferred zones.
+    avoided: Vec<NodeId>,
     /// Used GiB of 100; a shard has 1 GiB.
     disks: BTreeMap<NodeId, u64>,
     spares: Vec<NodeId>,
@@ -88,6 +90,7 @@ impl Cluster {
             down: Vec::new(),
             cut_from_placer: Vec::new(),
             cut_from_leaders: Vec::new(),
+            avoided: Vec::new(),
             disks: BTreeMap::new(),
             spares: ids([10, 11]),
             old: Vec::new(),
@@ -183,6 +186,7 @@ impl Cluster {
             silent: [&self.down[..], &self.cut_from_leaders].concat(),
             busy: (100.0 * self.load(group) / CAPACITY) as u8,
             load: GroupLoad { span, operations, pairs, hottest: self.hottest, shards },
+            avoided: self.avoided.clone(),
         }
     }
 
@@ -524,6 +528,15 @@ fn leaders_are_spread_before_shards_move_unless_an_operator_has_chosen_them() {
     let mut cluster = Cluster::with_groups(&[[1, 2, 3]; 2]);
     cluster.leader_moves = [G1, G2].map(|group| (group, Date(cluster.seconds * SECOND))).into();
     assert_eq!((cluster.run(HOUR - 5).len(), cluster.run(HOUR).len()), (0, 1));
+}
+
+#[test]
+fn leaders_are_only_spread_over_the_voters_that_should_lead() {
+    let mut cluster = Cluster::with_groups(&[[1, 2, 3]; 3]);
+    cluster.avoided = ids([2, 3]);
+    assert_eq!(cluster.run(2 * HOUR), []);
+    cluster.avoided = ids([2]);
+    assert!(matches!(cluster.run(2 * HOUR)[..], [BalancerAction::MoveLeader(_, NodeId(3))]));
 }
 
 #[test]

@@ -424,6 +424,7 @@ async fn an_operator_call_goes_to_one_node_once() {
         elections: 1,
         pre_votes: 0,
         old_copies: Vec::new(),
+        latency: Box::default(),
         clocks: None,
         differ: Vec::new(),
         forked: Vec::new(),

@@ -338,6 +338,7 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
                 elections: 1,
                 pre_votes: 0,
                 old_copies: Vec::new(),
+                latency: Box::default(),
                 clocks: None,
                 differ: Vec::new(),
                 forked: Vec::new(),

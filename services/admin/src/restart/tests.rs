@@ -67,6 +67,7 @@ fn serving(followers: Vec<FollowerStatus>) -> LeaderStatus {
         elections: 0,
         pre_votes: 0,
         old_copies: Vec::new(),
+        latency: Box::default(),
         clocks: None,
         differ: Vec::new(),
         members: None,

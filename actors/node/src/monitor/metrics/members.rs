@@ -55,7 +55,22 @@ impl MetricsSnapshot {
         let lags = rows.clone().map(|(labels, follower)| (labels, follower.lag as f64));
         writer.gauges("member_lag_entries", "On the leader: chosen entries that a replica lacks", lags)?;
         let heard = rows.map(|(labels, follower)| (labels, flag(follower.is_heard)));
-        writer.gauges("member_up", "On the leader: 1 if a replica has responded recently", heard)
+        writer.gauges("member_up", "On the leader: 1 if a replica has responded recently", heard)?;
+        self.round_trips(writer)
+    }
+
+    /// The round trips from this node's replicas to the others.
+    fn round_trips(&self, writer: &mut MetricsWriter<'_>) -> fmt::Result {
+        let mut links = Vec::new();
+        for (group, view) in &self.groups {
+            for link in view.leader.iter().flat_map(|leader| &leader.latency.links) {
+                links.push((group.to_string(), link.node.to_string(), link.round_trip.0 as f64 / 1e6));
+            }
+        }
+        let rows = links
+            .iter()
+            .map(|(group, peer, seconds)| (vec![("group", group.as_str()), ("peer", peer.as_str())], *seconds));
+        writer.gauges("round_trip_seconds", "Average round trip to another replica of the group", rows)
     }
 
     /// The length of each witness's log on this node.
@@ -99,6 +114,7 @@ mod tests {
             elections: 0,
             pre_votes: 0,
             old_copies: Vec::new(),
+            latency: Box::default(),
             clocks: None,
             differ: Vec::new(),
             forked: Vec::new(),

@@ -39,6 +39,8 @@ pub(crate) struct NodeHealth {
     pub(crate) settings: MemorySettings,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
+    /// How long the log's syncs take, if they keep being slow.
+    pub(crate) slow_syncs: Option<Span>,
     /// The damage of the files that belong to no single replica.
     pub(crate) damage: DamageStatus,
     /// For each peer, whether the open links of all threads are up. In a large cluster, most peers have none.
@@ -115,6 +117,7 @@ pub(super) fn all(
 ) -> Vec<DetectedProblem> {
     let mut found = Findings { group: None, all: Vec::new() };
     check_node(health, &mut found);
+    check_round_trips(views, &mut found);
     check_placement(node, map, health, views, &mut found);
     let silent = GroupView::default();
     let capacity = health.settings.capacity(sharing_groups(map, Some(node)));
@@ -145,6 +148,8 @@ pub(super) fn all(
 fn check_node(health: &NodeHealth, found: &mut Findings) {
     if health.stalled >= STALLED_AFTER {
         found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", health.stalled.0 / 1_000_000));
+    } else if let Some(time) = health.slow_syncs {
+        found.add(&kinds::SLOW_DISK, format!("slow disk: a sync takes {} ms", time.as_millis()));
     }
     if let Some(space) = health.space.filter(|space| disk::is_low(*space)) {
         let DiskSpace { free, total, reserve, .. } = space;
@@ -204,6 +209,16 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
     if let Some((group, peer)) = health.unverified.first() {
         let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
         found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);
+    }
+}
+
+/// Reports each peer with slow round trips once, however many groups have measured them.
+fn check_round_trips(views: &BTreeMap<GroupId, GroupView>, found: &mut Findings) {
+    let links = views.values().flat_map(|view| &view.leader).flat_map(|leader| &leader.latency.links);
+    let slow: BTreeMap<_, _> = links.filter(|link| link.is_slow).map(|link| (link.node, link)).collect();
+    for (peer, link) in slow {
+        let [now, usual] = [link.round_trip, link.usual].map(|time| time.0.div_ceil(1_000));
+        found.add_for(peer, &kinds::SLOW_LINK, format!("slow link to {peer}: {now} ms, usually {usual} ms"));
     }
 }
 

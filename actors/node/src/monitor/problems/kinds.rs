@@ -77,6 +77,8 @@ kinds! {
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
     NO_DATE: "wrong_clock", Group, logged_after(2), "synchronise the clocks of GROUP with NTP; it then accepts writes by itself";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
+    SLOW_LINK: "slow_link", Warning, logged_after(0), "check the network and the CPU time of the node that has the most slow links";
+    SLOW_DISK: "slow_disk", Warning, logged_after(0), "check the disk of NODE for throttling and other writers; if it stays slow, run `drachma group member replace NODE NEW`";
     DISK_STALLED: "node_slow", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma group member replace NODE NEW`";
     DISK_DAMAGED: "disk_damaged", Warning, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing. Its log says if another program changed the files; otherwise read the kernel's log";
     DISK_DAMAGED_STOPS: "disk_damaged", Replica, logged_after(0), "start all peers of NODE, which repairs itself from them; delete nothing. Its log says if another program changed the files; otherwise read the kernel's log";

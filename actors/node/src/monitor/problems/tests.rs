@@ -6,6 +6,7 @@ use drachma_protocol::message::damage::Hole;
 use drachma_protocol::message::erasure::ErasureStatus;
 use drachma_protocol::message::load::{DeadNode, GroupLoadStatus, PlacementStatus};
 use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::operator::LinkStatus;
 use drachma_protocol::message::operator::{ClockStatus, ClocksStatus, LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
 use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventState};
@@ -55,6 +56,11 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, _, _| {}), "");
     assert_eq!(found(|health, _, _| health.stalled = Span(SECOND)), "");
     assert_eq!(found(|health, _, _| health.stalled = Span(2 * SECOND)), "node_slow");
+    assert_eq!(found(|health, _, _| health.slow_syncs = Some(Span(SECOND))), "slow_disk");
+    const LONG: LinkStatus =
+        LinkStatus { node: NodeId(2), round_trip: Span(SECOND), usual: Span(SECOND), is_slow: false };
+    assert_eq!(found(|_, leader, _| leader.latency.links.push(LONG)), "");
+    assert_eq!(found(|_, leader, _| leader.latency.links.push(LinkStatus { is_slow: true, ..LONG })), "slow_link");
     const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
     assert_eq!(found(|health, _, _| health.space = Some(LOW)), "disk_low");
     assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");

@@ -176,9 +176,8 @@ impl GroupHost {
                 self.announce(*group);
             }
         }
-        for group in self.running.keys().filter(|group| map.is_placement(**group)) {
-            // The roles of tests have no placer.
-            let _ = self.environment.registry.deliver(*group, RoleKind::Placer, vec![Input::Map(map.clone())]);
+        for group in self.running.keys() {
+            self.send_map(*group);
         }
 
         let actions = map.reconcile_actions(node, self.map_sync.hosted.borrow().clone());
@@ -246,6 +245,14 @@ impl GroupHost {
         Ok(())
     }
 
+    fn send_map(&self, group: GroupId) {
+        let map = self.environment.identity.view.map();
+        for role in [RoleKind::Leader, RoleKind::Placer] {
+            // Only the placement group has a placer.
+            let _ = self.environment.registry.deliver(group, role, vec![Input::Map(map.clone())]);
+        }
+    }
+
     fn announce(&self, group: GroupId) {
         for role in RoleKind::ALL.into_iter().filter(|role| *role != RoleKind::Leader) {
             // No group runs every role.
@@ -294,6 +301,7 @@ impl GroupHost {
 
         for (group, start_signals) in waiting {
             self.announce(group);
+            self.send_map(group);
             if let Some(roles) = self.observer.groups.borrow().get(&group) {
                 let links = self.links.states().into_iter().map(|(node, up)| Input::Link { node, up });
                 self.environment.registry.deliver_to_each(group, roles, &links.collect::<Vec<_>>());

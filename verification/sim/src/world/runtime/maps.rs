@@ -242,7 +242,7 @@ pub(crate) fn on_map_saved(
     if let Err(text) = map.check() {
         return ctx.fail("members", ViolationClass::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
     }
-    host.notify_placers();
+    host.notify_map(0);
     if has_new_groups {
         host.notify_groups(0);
         ctx.record(b"map", || TraceEvent::Node(id, "saves its map", describe(map)));
