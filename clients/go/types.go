@@ -473,6 +473,8 @@ type ClusterNode struct {
 	ID string `json:"id"`
 	// `up`, `down`, `unreachable` if only other nodes hear it, or `refused` if a certificate is not accepted.
 	State string `json:"state"`
+	// The average duration of its log's latest syncs, in microseconds.
+	SyncUs int64 `json:"sync_us,omitzero"`
 	// The time since its process started.
 	UptimeSeconds int64 `json:"uptime_seconds,omitzero"`
 	// Its failure domain.
@@ -507,6 +509,8 @@ type ClusterReplica struct {
 	Responds bool `json:"responds"`
 	// `voter`, `witness`, `read-only`, `learner` or `retired`.
 	Role string `json:"role"`
+	// The average round trip from the leader to it, in microseconds.
+	RoundTripUs int64 `json:"round_trip_us,omitzero"`
 }
 
 // The state of the cluster, according to the nodes that respond. It needs no quorum.

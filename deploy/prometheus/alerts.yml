@@ -184,8 +184,10 @@ groups:
 
       - alert: DrachmaSlow
         expr: |
-          max by (namespace, cluster, kind) (drachma:problem{kind=~"slow_requests|load_skewed|repeated_elections"})
-            unless on (namespace, cluster) drachma:outage
+          (
+            max by (namespace, cluster, kind) (drachma:problem{kind=~"slow_requests|load_skewed|repeated_elections|slow_link"})
+            or max by (namespace, cluster, kind, node) (drachma:problem{kind="slow_disk"})
+          ) unless on (namespace, cluster) drachma:outage
         for: 5m
         labels:
           severity: '{{ if eq $labels.kind "slow_requests" }}critical{{ else }}warning{{ end }}'

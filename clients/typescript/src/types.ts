@@ -478,6 +478,8 @@ export interface ClusterNode {
   id: string;
   /** `up`, `down`, `unreachable` if only other nodes hear it, or `refused` if a certificate is not accepted. */
   state: string;
+  /** The average duration of its log's latest syncs, in microseconds. */
+  sync_us?: number;
   /** The time since its process started. */
   uptime_seconds?: number;
   /** Its failure domain. */
@@ -512,6 +514,8 @@ export interface ClusterReplica {
   responds: boolean;
   /** `voter`, `witness`, `read-only`, `learner` or `retired`. */
   role: string;
+  /** The average round trip from the leader to it, in microseconds. */
+  round_trip_us?: number;
 }
 
 /** The state of the cluster, according to the nodes that respond. It needs no quorum. */

@@ -22,10 +22,12 @@ clusterId: ""
 
 # Tables of cluster.toml; see docs/reference/configuration.md.
 config:
-  # These can never change.
   placement:
+    # These two can never change.
     shards: 64
     locality_bits: 0
+    # The zones in which leaders should be, such as those of your application.
+    leader_zones: []
   limits:
     # Old values of keys are erased after seven days.
     key_change_seconds: 604800

@@ -2,7 +2,7 @@
 
 import { dataGroups, stateOf } from './cluster.js';
 import { h, patch, svg } from './dom.js';
-import { bytes, compact, count, date, duration, plural, sum } from './format.js';
+import { bytes, compact, count, date, duration, latency, plural, sum } from './format.js';
 import { badge, meter } from './ui.js';
 
 /** With more shards, cells are too small for their numbers. */
@@ -17,14 +17,16 @@ function replicaChip(report, group, replica) {
     : replica.change ? ['info', replica.role === 'learner' ? 'joining' : 'leaving']
     : ['good', role];
   const lag = !isLeader && replica.responds && replica.lag !== undefined && `lag ${compact(replica.lag)}`;
-  return nodeChip(node ?? { id: replica.node }, [tone, isLeader && 'leader'], text, lag);
+  return nodeChip(node ?? { id: replica.node }, [tone, isLeader && 'leader'], text, lag, replica.round_trip_us);
 }
 
-function nodeChip(node, tone, text, lag) {
+function nodeChip(node, tone, text, lag, roundTrip) {
+  const time = (label, micros, title) => micros !== undefined && [' ', h('span.time', { title }, `${label} ${latency(micros).join(' ')}`)];
   const title = [node.address, node.zone && `zone ${node.zone}`, node.uptime_seconds && `up for ${duration(node.uptime_seconds * 1000)}`,
     node.erased_before && `has erased values replaced before ${date(node.erased_before)} UTC`];
   return h('li.node', { class: tone, title: title.filter(Boolean).join(', ') },
-    h('strong', node.id), ' ', lag && h('span.lag', lag), ' ', h('span.role', text));
+    h('strong', node.id), ' ', lag && h('span.lag', lag), ' ', h('span.role', text),
+    time('sync', node.sync_us, 'The duration of a sync of its log'), time('RTT', roundTrip, 'The round trip from the leader'));
 }
 
 function shardCells(report, group, marked) {

@@ -130,6 +130,7 @@ fn node_of(
             Absence::Refused => "refused",
         },
         uptime_seconds: statuses.get(&id).map(|status| status.uptime / 1_000_000),
+        sync_us: statuses.get(&id).and_then(|status| status.sync_time).map(|time| time.0),
         erased_before: erasure.filter(|erasure| erasure.before > Date(0)).map(|erasure| date::show(erasure.before.0)),
     }
 }
@@ -141,6 +142,7 @@ fn group_of(group: &SurveyedGroup, health: &Health, placement_status: &Placement
         role: replica.state.role(),
         responds: replica.status.is_some(),
         lag: group.lag(replica.node),
+        round_trip_us: group.round_trip(replica.node).map(|time| time.0),
         change: replica.state.describe_change(),
     };
     ClusterGroup {

@@ -48,6 +48,9 @@ pub(crate) struct ClusterNode {
     /// The time since its process started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uptime_seconds: Option<u64>,
+    /// The average duration of its log's latest syncs, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_us: Option<u64>,
     /// Its files have no value of a key that was replaced before this date. Absent if it reports no such date.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, schema(format = DateTime))]
@@ -99,6 +102,9 @@ pub(crate) struct ClusterReplica {
     /// The number of chosen log entries that it lacks, if the leader hears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
+    /// The average round trip from the leader to it, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip_us: Option<u64>,
     /// What is about to happen to it, such as `becomes a voter` or `leaves`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
