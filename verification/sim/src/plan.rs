@@ -12,7 +12,7 @@ use drachma_protocol::rng::Rng;
 use crate::bugs::Bug;
 use crate::draw::pick;
 use crate::faults::{BitRotOptions, DamageKind, DamageSite, FaultKind, Swarm};
-use crate::slowness::{SLOW_SEEDS_PERCENT, Slowness};
+use crate::slowness::{REGIONS, SLOW_SEEDS_PERCENT, Slowness};
 
 /// Everything that determines a run.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -57,6 +57,7 @@ impl Plan {
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
         let mut side_rng = Rng::new(self.seed ^ 0x696e_6974);
         swarm.late_founders = side_rng.chance(30).then(|| pick(&mut side_rng, &[3_000, 20_000, 100_000]));
+        swarm.shape.leader_zone = (swarm.shape.zones > 3).then_some(2);
         self.size().apply(&mut swarm);
         self.draw_slowness(&mut swarm);
         self.with.apply(&mut swarm);
@@ -80,6 +81,11 @@ impl Plan {
         let is_calm = is_slow && rng.chance(33);
         if is_slow {
             swarm.slowness = Slowness::draw(&mut rng);
+        }
+        // The preferred zone may be the slowest region, which must not make leaders go back and forth.
+        if swarm.slowness.has_regions {
+            swarm.shape.zones = REGIONS;
+            swarm.shape.leader_zone = pick(&mut rng, &[None, Some(0), Some(1), Some(2)]);
         }
         if self.with.number("calm").map_or(is_calm, |calm| calm > 0) {
             swarm.calm_down();
@@ -245,6 +251,12 @@ const KNOBS: &[Knob] = &[
     knob("new-groups", 100, |s| s.new_groups as u64, |s, n| s.new_groups = n as usize),
     knob("policies", 60_000_000, |s| s.policies.unwrap_or(0), |s, n| s.policies = (n > 0).then_some(n)),
     knob("zones", 100, |s| s.shape.zones.into(), |s, n| s.shape.zones = n as u16),
+    knob(
+        "leader-zone",
+        100,
+        |s| s.shape.leader_zone.map_or(0, |zone| u64::from(zone) + 1),
+        |s, n| s.shape.leader_zone = (n as u16).checked_sub(1),
+    ),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("upgrade", 3_600_000_000, |s| s.upgrade.unwrap_or(0), |s, n| s.upgrade = (n > 0).then_some(n)),
     knob("late-founders", 60_000_000, |s| s.late_founders.unwrap_or(0), |s, n| s.late_founders = (n > 0).then_some(n)),
@@ -323,6 +335,7 @@ members=N (microseconds between two orders to change members or groups; 0 for no
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to create and close none) \
 placement=N (1 to create a placement group; 0 for none) \
 policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
+leader-zone=N (the preferred zone, counted from 1; 0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 upgrade=N (microseconds between two restarts with another version, or orders to finalize an upgrade; 0 for none) \
 late-founders=N (microseconds between two steps of the cluster's creation, in runs with faults; 0 for all at once) \

@@ -24,6 +24,8 @@ pub struct ClusterShape {
     pub has_placement: bool,
     /// The number of zones, over which the first nodes are spread in turn; 0 for none.
     pub zones: u16,
+    /// The zone that is preferred for leaders. Only a [`Plan`](crate::plan::Plan) draws it.
+    pub leader_zone: Option<u16>,
     /// 1 if the last node of each group of three or more is a witness, otherwise 0.
     pub witnesses: usize,
     /// Nodes that begin without a replica. The last one must join first.
@@ -72,6 +74,7 @@ impl ClusterShape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
             has_placement: false,
             zones: 0,
+            leader_zone: None,
             witnesses: 0,
             spares: Vec::new(),
             map: shard_map(rng, groups, accounts),
@@ -143,9 +146,8 @@ impl ClusterShape {
         for fact in &mut map.nodes {
             fact.zone = self.zone(fact.node);
         }
-        // Some clusters with zones prefer one of them for their leaders.
-        if self.zones > 3 {
-            map.record_configured_zones(&["z2".to_owned()]);
+        if let Some(zone) = self.leader_zone {
+            map.record_configured_zones(&[format!("z{zone}")]);
         }
         if self.has_placement { map.with_placement_group() } else { map }
     }

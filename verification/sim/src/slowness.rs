@@ -15,7 +15,7 @@ const PATIENCE: u64 = 6;
 const USUAL_BACKLOG: u64 = 16_000;
 
 /// The number of regions of an uneven cluster. Nodes are spread over them in turn, as over three zones.
-const REGIONS: u16 = 3;
+pub(crate) const REGIONS: u16 = 3;
 
 /// Steady delays on top of those of a local network and a fast disk. Clients are always near their nodes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

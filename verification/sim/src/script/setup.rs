@@ -59,6 +59,7 @@ pub fn shape(
         // Scripts choose their victims by the data groups alone.
         has_placement: false,
         zones: 0,
+        leader_zone: None,
         holds: 0,
         lacks_memory: 0,
         erasure: 0,

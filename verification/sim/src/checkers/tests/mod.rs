@@ -39,6 +39,7 @@ fn swarm() -> Swarm {
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
         zones: 0,
+        leader_zone: None,
         holds: 0,
         lacks_memory: 0,
         erasure: 0,
