@@ -49,10 +49,13 @@ fn the_bugs_of_init_are_found() {
 
 #[test]
 fn slow_seeds_find_the_timers_that_assume_a_fast_cluster() {
-    for (bug, checker) in [(Bug::FixedElectionDeadline, "liveness"), (Bug::FixedRetry, "resends")] {
-        let found = hunt(&REAL, bug, seeds(0, SEEDS_PER_BUG)).found;
-        assert_eq!(found.map(|(_, violation)| violation.checker), Some(checker), "{}", bug.name());
-    }
+    // A group either finds no leader, or keeps losing it.
+    assert_eq!(
+        class(&hunt(&REAL, Bug::FixedElectionDeadline, seeds(0, SEEDS_PER_BUG))),
+        Some(ViolationClass::Liveness)
+    );
+    let found = hunt(&REAL, Bug::FixedRetry, seeds(0, SEEDS_PER_BUG)).found;
+    assert_eq!(found.map(|(_, violation)| violation.checker), Some("resends"));
 }
 
 #[test]
