@@ -190,6 +190,11 @@ impl Context<'_> {
         common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
         common.preference.on_start_election(message, common.now);
+        // No pre-vote measures the delays first. If this candidacy ended too early, the old leader could win again, and
+        // repeat the same handover for ever.
+        for (peer, round_trip) in common.round_trips.averages() {
+            common.response_times.on_promise(peer, round_trip);
+        }
         PhaseChange::Campaign
     }
 }

@@ -138,6 +138,11 @@ impl RoundTrips {
         Some(PeerRoundTrip { node, latest: link.recent_reply(now)?.took, usual: link.usual() })
     }
 
+    /// The average round trip to each peer that has ever replied.
+    pub(super) fn averages(&self) -> impl Iterator<Item = (NodeId, Span)> {
+        self.links.iter().filter_map(|(node, link)| Some((*node, link.average.mean()?)))
+    }
+
     pub(super) fn is_slow(&self, node: NodeId) -> bool {
         self.links.get(&node).is_some_and(Link::is_slow)
     }

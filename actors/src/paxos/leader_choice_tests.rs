@@ -125,6 +125,21 @@ fn a_leader_with_slow_links_leaves_the_preferred_zone_until_they_recover() {
 }
 
 #[test]
+fn a_handover_over_long_links_takes_one_ballot() {
+    let mut cluster = Cluster::new(ZONES, "");
+    for millis in (100..=1_000).step_by(50) {
+        cluster.set_round_trips([millis; 3]);
+        cluster.run(&["transfer n1 1", "run 2000"]);
+    }
+    let leader = cluster.leader().unwrap();
+    let round = cluster.group.leader_status(leader).ballot.round;
+    cluster.run(&[&format!("move {leader}"), "run 10000"]);
+    let successor = cluster.leader().unwrap();
+    assert_ne!(successor, leader);
+    assert_eq!(cluster.group.leader_status(successor).ballot.round, round + 1);
+}
+
+#[test]
 fn a_leader_that_seldom_runs_hands_over() {
     let mut cluster = Cluster::new(ZONES, "");
     for _ in 0..25 {
