@@ -29,6 +29,9 @@ use tokio_util::task::AbortOnDropHandle;
 /// A connection is closed if a request has waited this long without a single byte from the node. Its machine may have
 /// lost power, which TCP would only notice after minutes. It waits longer on a long link, or for a large request.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection is closed sooner, once a ping has had no response for this long, if another node says that its node
+/// still leads. Then the connection is at fault: had the node failed, the others would know by now.
+const BROKEN_TIMEOUT: Duration = Duration::from_millis(300);
 /// The rate in bytes a second at which a request is assumed to arrive at worst. The socket's buffers hide the real one.
 const SLOWEST_RATE: f64 = 128.0 * 1024.0;
 /// A response counts as arriving for this long after its last bytes.
@@ -127,6 +130,10 @@ struct InFlight {
     outbox: Vec<u8>,
     // When the first request without any later response was sent.
     silent_since: Option<Instant>,
+    // The same for pings.
+    pinged_since: Option<Instant>,
+    // Whether it was given up although its node works.
+    is_broken: bool,
     // The size of the largest request since the connection was last idle.
     largest_request: usize,
     // When the last bytes of an incomplete response arrived.
@@ -160,6 +167,8 @@ impl Connection {
             late: HashMap::new(),
             outbox: Vec::new(),
             silent_since: None,
+            pinged_since: None,
+            is_broken: false,
             largest_request: 0,
             partial_at: None,
             responses: 0,
@@ -246,6 +255,7 @@ impl Connection {
             let correlation = in_flight.next_correlation;
             in_flight.next_correlation += 1;
             frame::encode(&mut in_flight.outbox, self.version, FrameKind::Request, correlation, &ping);
+            in_flight.pinged_since.get_or_insert_with(Instant::now);
             self.outbox.notify_one();
         }
         in_flight.responses
@@ -258,10 +268,28 @@ impl Connection {
 
     /// Closes the connection if it has been silent for too long, after a request has waited long.
     pub(crate) fn close_if_silent(&self) {
-        let sending = Duration::from_secs_f64(self.in_flight().largest_request as f64 / SLOWEST_RATE);
+        let sending = self.in_flight().sending_time();
         if self.silent_for() >= SILENCE_TIMEOUT.max(self.network_time * 2 + sending) {
             self.abandoned.notify_one();
         }
+    }
+
+    /// Closes the connection if it has gone silent, although another node has just said that its node leads. A shorter
+    /// silence than `usual_wait` is normal.
+    pub(crate) fn close_if_broken(&self, usual_wait: Duration) {
+        let mut in_flight = self.in_flight();
+        let limit = (BROKEN_TIMEOUT + self.network_time).max(usual_wait) + in_flight.sending_time();
+        let is_overdue = in_flight.pinged_since.is_some_and(|since| since.elapsed() >= limit);
+        // A new connection gets the longer timeout, in case its predecessor was only slow.
+        if is_overdue && in_flight.responses > 0 && !in_flight.is_receiving() {
+            in_flight.is_broken = true;
+            self.abandoned.notify_one();
+        }
+    }
+
+    /// Whether [`Connection::close_if_broken`] has closed it.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.in_flight().is_broken
     }
 
     /// Whether a long response is arriving, so that others have to wait behind it.
@@ -291,6 +319,7 @@ impl Connection {
     fn on_response(self: &Arc<Connection>, correlation: u64, response: Response) {
         let mut in_flight = self.in_flight();
         in_flight.silent_since = None;
+        in_flight.pinged_since = None;
         in_flight.partial_at = None;
         in_flight.responses += 1;
         let waiting = in_flight.waiting.remove(&correlation);
@@ -330,6 +359,11 @@ impl Connection {
 }
 
 impl InFlight {
+    /// The time to allow for sending the requests.
+    fn sending_time(&self) -> Duration {
+        Duration::from_secs_f64(self.largest_request as f64 / SLOWEST_RATE)
+    }
+
     fn is_receiving(&self) -> bool {
         self.partial_at.is_some_and(|at| at.elapsed() < ARRIVING_FOR)
     }

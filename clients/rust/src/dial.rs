@@ -33,8 +33,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longer timeout with TLS. Handshakes queue up after a failover, and a client that gives up wastes the node's
 /// work.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the response to a request for a tunnel. The node itself tries for a second.
-const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the response to a request for a tunnel. The node itself tries for 2 s.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of bytes per read from the socket. `rustls` by itself reads 4 KiB.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// How long an address or an entry point may take before the next one is tried, too.

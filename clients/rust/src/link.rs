@@ -3,7 +3,8 @@
 //! A node that cannot be reached directly is tried through a tunnel. But usually such a node is down, and each tunnel
 //! costs another node a handshake, just when thousands of clients fail over. So a tunnel is only tried if a request
 //! needs the node or tunnels have helped before, never right after a direct connection has ended, and with a longer
-//! backoff.
+//! backoff. The exception is a connection that went silent while the other nodes still followed its node. A tunnel costs
+//! a hop, so the link returns to a direct connection when that works again.
 //!
 //! When the identity file changes, the link moves to a new connection, so that nodes see which certificate the client
 //! has now. The old connection stays until its requests are answered, and for good if the node refuses the new file.
@@ -31,6 +32,9 @@ const HEAD_START: Duration = Duration::from_millis(200);
 const FAILOVER_GRACE: Duration = Duration::from_secs(1);
 /// Interval at which the identity file is checked for a change.
 const IDENTITY_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest and the longest pause between attempts to replace a tunnel by a direct connection.
+const MIN_DIRECT_PAUSE: Duration = Duration::from_secs(5);
+const MAX_DIRECT_PAUSE: Duration = Duration::from_secs(30);
 /// The longest time for which a replaced connection waits for its responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which a replaced connection is checked for requests.
@@ -56,6 +60,8 @@ struct LinkState {
     backoff: Mutex<Backoff>,
     // Whether a request has needed the node since the last attempt.
     is_wanted: AtomicBool,
+    // How long the last attempt took.
+    setup_time: Mutex<Duration>,
     tunnels: Mutex<TunnelSchedule>,
     on_change: OnChange,
 }
@@ -95,7 +101,9 @@ impl Link {
         let tunnels = Mutex::new(TunnelSchedule { not_before: Instant::now(), backoff: tunnel_backoff });
         let refusal = Mutex::new(None);
         let is_wanted = AtomicBool::new(false);
-        let shared = LinkState { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
+        let setup_time = Mutex::default();
+        let shared =
+            LinkState { address, dialer, refusal, node, state, backoff, is_wanted, setup_time, tunnels, on_change };
         Link { shared: Arc::new(shared), task: Mutex::new(None) }
     }
 
@@ -112,6 +120,15 @@ impl Link {
         match &*self.shared.state.borrow() {
             ConnectionState::Up(connection, _) => Some(Arc::clone(connection)),
             ConnectionState::Down { .. } | ConnectionState::Connecting => None,
+        }
+    }
+
+    /// As [`Connection::close_if_broken`]. Hardly any response takes longer than `latency_bound`.
+    pub(crate) fn close_if_broken(&self, latency_bound: Duration) {
+        if let Some(connection) = self.connection() {
+            // The latency may be that of nearer nodes, and only the handshake has measured the way through a tunnel.
+            let setup_time = *self.shared.setup_time.lock().unwrap_or_else(PoisonError::into_inner);
+            connection.close_if_broken(setup_time.max(2 * latency_bound));
         }
     }
 
@@ -187,14 +204,16 @@ impl Link {
 /// Connects once, and runs the connection and its replacements until one fails.
 async fn run(shared: Arc<LinkState>) {
     let mut file_time = shared.identity_modified();
+    let begun = Instant::now();
     // Boxed, because handshakes are large and rare.
     let opened = Box::pin(shared.connect()).await;
+    *shared.setup_time.lock().unwrap_or_else(PoisonError::into_inner) = begun.elapsed();
     shared.is_wanted.store(false, Ordering::Relaxed);
     *shared.refusal.lock().unwrap_or_else(PoisonError::into_inner) = match &opened {
         Err(ConnectionError::Identity(why)) => Some(why.clone()),
         _ => None,
     };
-    let (mut established, way) = match opened {
+    let (mut established, mut way) = match opened {
         Ok(opened) => opened,
         Err(error) => return shared.set_down(error, shared.backoff().pause()),
     };
@@ -211,11 +230,17 @@ async fn run(shared: Arc<LinkState>) {
             biased;
             error = &mut running => break (connection, error),
             renewed = shared.reopen_with_new_identity(&mut file_time, way) => renewed,
+            direct = shared.reopen_directly(), if way == ConnectionPath::Tunnel => {
+                way = ConnectionPath::Direct;
+                direct
+            }
         };
         while replaced.try_join_next().is_some() {}
         replaced.spawn(drain(ClosedOnDrop(connection), running));
     };
-    if way == ConnectionPath::Direct {
+    if connection.is_broken() {
+        shared.is_wanted.store(true, Ordering::Relaxed);
+    } else if way == ConnectionPath::Direct {
         shared.tunnels().not_before = Instant::now() + FAILOVER_GRACE;
     }
     // A connection that has worked is replaced at once. One that never did must not cause a busy loop.
@@ -292,6 +317,18 @@ impl LinkState {
             };
             if let Some(established) = opened {
                 *known = modified;
+                return established;
+            }
+        }
+    }
+
+    /// Waits until the node accepts a direct connection.
+    async fn reopen_directly(&self) -> EstablishedConnection {
+        let mut backoff = Backoff::new(MIN_DIRECT_PAUSE, MAX_DIRECT_PAUSE);
+        loop {
+            sleep(backoff.pause()).await;
+            if let Ok(established) = Box::pin(self.dialer.open(&self.address, self.node, &AtomicBool::new(false))).await
+            {
                 return established;
             }
         }

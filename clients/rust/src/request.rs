@@ -597,6 +597,9 @@ impl<'a> RetryLoop<'a> {
             | RefusalReason::Lagging => {
                 let no_quorum = refused.why == RefusalReason::NoQuorum;
                 self.router.redirect(self.group, ended.node, refused.leader, no_quorum);
+                if let Some(link) = refused.leader.and_then(|leader| self.router.link(leader)) {
+                    link.close_if_broken(self.router.latency_bound());
+                }
                 if refused.why == RefusalReason::WrongNode {
                     self.router.request_refresh(Some(ended.node));
                 }

@@ -377,3 +377,26 @@ async fn a_deadline_is_kept_while_the_leader_is_lost_and_its_followers_hang() {
     assert!(matches!(answer.status, Status::Unknown | Status::Unavailable), "{answer:?}");
     assert!((50..=51).contains(&took), "{took} ms");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_connection_to_a_node_that_still_leads_is_replaced_within_a_second() {
+    let first = Mutex::new(None);
+    let fake = FakeCluster::start(&[&[1, 2, 3]], &[], move |received| {
+        if received.node != 1 {
+            return refused(RefusalReason::NotLeader, Some(1));
+        }
+        // The connection is forgotten after its first transfer.
+        let mut first = first.lock().unwrap();
+        if *first == Some(received.connection) {
+            return Reply::Silence;
+        }
+        first.get_or_insert(received.connection);
+        committed()
+    })
+    .await;
+    let client = connect(&fake, &[1]).await;
+    assert_eq!(client.transfer(transfer(1, 1, 2), None).await.status, Status::Committed);
+    let (answer, took) = millis(client.transfer(transfer(2, 1, 2), None)).await;
+    assert_eq!(answer.status, Status::Committed);
+    assert!(took < 1_000, "{took} ms");
+}
