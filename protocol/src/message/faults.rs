@@ -1,5 +1,5 @@
-//! Fault injection: message loss, delays, and crashes at a given step. For tests only; a node ignores it unless its
-//! configuration allows it.
+//! Fault injection: message loss, slow links and disks, and crashes at a given step. For tests only; a node ignores it
+//! unless its configuration allows it.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub struct FaultsCall {
     /// Stop the process once, at this step.
     #[serde(default)]
     pub trap: Option<Failpoint>,
+    /// Make each sync of the log or of a promise take at least this long.
+    #[serde(default)]
+    pub sync_time: Span,
 }
 
 /// Faults of the frames for one node. Rates are per 1,000 frames.
@@ -40,6 +43,12 @@ pub struct LinkFaults {
     pub corrupted: u32,
     /// Frames in the middle of which the connection breaks, per 1,000.
     pub broken: u32,
+    /// The steady delay in this direction. Frames keep their order.
+    #[serde(default)]
+    pub latency: Span,
+    /// Bytes per second, for all connections to the node together; 0 is unlimited.
+    #[serde(default)]
+    pub bandwidth: u64,
 }
 
 /// Stops the process at a step.

@@ -42,10 +42,12 @@ use tokio::sync::oneshot;
 
 use crate::map_sync::MapSyncDriver;
 use crate::monitor::{Monitor, POLL_EVERY, POLL_TIMEOUT, Scrape};
+use crate::process::clock::duration;
 use crate::roles::group::NodeEnvironment;
 use crate::roles::mailbox::{EndOfTurn, Halt, InternalCalls, MapDiscovery, Replies, RoleBatch};
 use crate::security::AuditLog;
 use crate::storage::blocking;
+use crate::transport::faults::MAX_DELAY;
 use crate::transport::{InboundHandler, Links};
 use access::{AccessControl, Disposition};
 use clients::Clients;
@@ -262,6 +264,7 @@ impl GatewayActor {
             }
             Call::Operator(OperatorCall::Faults(call)) => {
                 if let Some(faults) = faults {
+                    self.node.log.set_min_sync_time(duration(call.sync_time).min(MAX_DELAY));
                     faults.set(call);
                 }
                 OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() })

@@ -275,6 +275,7 @@ impl Device for FileDevice {
             _ => File::open(self.layout.segment(segment)).and_then(|file| file.sync_data()),
         };
         synced.map_err(|error| StorageError::Io { path: self.layout.segment(segment), error })?;
+        self.shared.prolong_sync(begun);
         count(&self.shared.counters.syncs, 1);
         let micros = begun.elapsed().as_micros() as u64;
         count(&self.shared.counters.sync_micros, micros);
@@ -357,7 +358,9 @@ impl Device for FileDevice {
     }
 
     fn sync_promise(&mut self, group: GroupId) -> Result<(), StorageError> {
+        let begun = Instant::now();
         let synced = self.promise(group)?.sync_data();
+        self.shared.prolong_sync(begun);
         synced.map_err(StorageError::io(&self.layout.promise(group)))
     }
 
@@ -438,6 +441,19 @@ fn open_file(path: &Path) -> Result<File, StorageError> {
 mod tests {
     use super::super::tests::{Directory, G1};
     use super::*;
+
+    #[test]
+    fn an_injected_sync_time_applies_to_promises_and_to_the_log_and_is_measured() {
+        let directory = Directory::formatted();
+        let mut files = FileDevice::new(DataLayout::new(&directory.0));
+        let segment = files.segments().unwrap()[0];
+        files.shared.min_sync_micros.store(30_000, std::sync::atomic::Ordering::Relaxed);
+        let begun = Instant::now();
+        files.sync_promise(G1).unwrap();
+        assert!(begun.elapsed().as_micros() >= 30_000);
+        files.sync(segment).unwrap();
+        assert!(files.shared.counters.sync_micros.load(std::sync::atomic::Ordering::Relaxed) >= 30_000);
+    }
 
     #[test]
     fn a_file_of_promises_that_cannot_be_changed_in_place_is_replaced() {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
 use drachma_actors::role::FreeSpace;
@@ -228,6 +228,10 @@ impl NodeStorage for LogHandle {
 
     fn sync_times(&self) -> Vec<(u64, u64)> {
         self.shared.syncs.counts()
+    }
+
+    fn set_min_sync_time(&self, time: Duration) {
+        self.shared.min_sync_micros.store(time.as_micros() as u64, Ordering::Relaxed);
     }
 
     fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed> {

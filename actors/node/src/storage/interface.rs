@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use drachma_actors::role::FreeSpace;
 use drachma_ledger::lsm::StorageTask;
@@ -58,6 +59,8 @@ pub trait NodeStorage: Send + Sync {
     fn sync_times(&self) -> Vec<(u64, u64)> {
         Vec::new()
     }
+    /// Injects a fault: each sync of the log or of a promise takes at least this long from now on.
+    fn set_min_sync_time(&self, _time: Duration) {}
     /// Replaces the cluster map, and blocks until that is durable. One call at a time.
     fn save_map(&self, map: &ClusterMap) -> Result<(), LogClosed>;
     /// The access list and the denials on the disk.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use drachma_ledger::scrub::FileInventory;
@@ -102,6 +103,8 @@ pub(super) struct SharedLogState {
     pub(super) batches: AtomicU64,
     pub(super) counters: LogCounters,
     pub(super) syncs: DurationHistogram,
+    /// The injected minimum duration of a sync.
+    pub(super) min_sync_micros: AtomicU64,
     /// The placement group in the node's cluster map.
     placement: Mutex<Option<GroupId>>,
     age: Mutex<Option<LogAge>>,
@@ -177,6 +180,14 @@ impl SharedLogState {
     /// The age of the log after the last step of erasure.
     pub(super) fn age(&self) -> MutexGuard<'_, Option<LogAge>> {
         locked(&self.age)
+    }
+
+    /// Sleeps until a sync that has just ended has taken its injected minimum time.
+    pub(super) fn prolong_sync(&self, begun: Instant) {
+        let minimum = Duration::from_micros(self.min_sync_micros.load(Ordering::Relaxed));
+        if !minimum.is_zero() {
+            std::thread::sleep(minimum.saturating_sub(begun.elapsed()));
+        }
     }
 
     /// Takes credit. A request of any size is accepted if no other is in progress.

@@ -28,6 +28,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::backlog::BacklogWatch;
 use super::client::{ClientResources, ConnectedClient, RequestAdmission, duplicate_correlation};
+use super::delay_line::DelayLine;
 use super::hello::{AdmittedCaller, goodbye};
 use super::owner::OwnerUsage;
 use super::slots::ConnectionSlot;
@@ -468,6 +469,12 @@ impl FrameReceiver {
                 server.handler.on_peer(node);
             }
             AdmittedCaller::Client => {
+                if let Some(faults) = &server.faults
+                    && let Some(node) = admission::certified_node(&server, &self.slot)
+                    && node != server.identity.node
+                {
+                    self.slot.outbox.set_delay_line(DelayLine::round_trip(faults.clone(), node));
+                }
                 let shared = ClientResources {
                     limits: server.limits,
                     counters: server.counters.clone(),

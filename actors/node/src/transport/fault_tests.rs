@@ -138,6 +138,26 @@ fn a_link_delay_applies_to_every_frame_and_keeps_their_order() {
 
 #[test]
 #[ignore = "gate: starts whole nodes"]
+fn frames_arrive_whole_and_in_order_through_a_long_and_narrow_link() {
+    let Pair { first, second: _second, received } = pair(true);
+    let mut client = first.client();
+    // Pieces of five bytes, so that every frame is split.
+    let link = LinkFaults { latency: Span::from_millis(50), bandwidth: 1_000, ..LinkFaults::default() };
+    assert!(set_faults(&mut client, to_second(link)));
+    let start = std::time::Instant::now();
+    for number in 1..=10 {
+        client.read(number, 1);
+        client.response();
+    }
+    for number in 1..=10 {
+        assert_eq!(received.recv_timeout(Duration::from_secs(20)), Ok(number));
+        // A frame has more than ten bytes, each of which takes a millisecond.
+        assert!(start.elapsed() >= Duration::from_millis(50 + 10 * number));
+    }
+}
+
+#[test]
+#[ignore = "gate: starts whole nodes"]
 fn truncated_and_corrupt_frames_are_refused_and_the_link_reconnects() {
     let Pair { first, second, received } = pair(true);
     let mut client = first.client();

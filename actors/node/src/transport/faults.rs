@@ -5,9 +5,11 @@
 //! Operators' requests and their responses always pass, so that faults can be ended.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, LinkFaults};
@@ -16,8 +18,12 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::watch;
 
-use super::delay_line::{DelayLine, send_frame};
 use super::writer::Outbox;
+use crate::process::clock::duration;
+use crate::process::locked;
+
+/// The longest latency or sync time that a node injects. One that has begun outlasts the end of its fault.
+pub(crate) const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// The current faults, shared by all threads of a node.
 #[derive(Debug)]
@@ -25,11 +31,13 @@ pub(crate) struct Faults {
     calls: watch::Sender<FaultsCall>,
     // The configured delay of all links, in addition to their faults.
     link_delay: Duration,
+    // Until when each link with a limited bandwidth is busy.
+    busy_until: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Faults {
     pub(crate) fn new(link_delay: Duration) -> Faults {
-        Faults { calls: watch::Sender::default(), link_delay }
+        Faults { calls: watch::Sender::default(), link_delay, busy_until: Mutex::default() }
     }
 
     pub(crate) fn set(&self, call: FaultsCall) {
@@ -47,6 +55,24 @@ impl Faults {
     /// Whether to drop all frames to a node.
     pub(crate) fn is_cut(&self, to: NodeId) -> bool {
         self.link_faults(to).is_some_and(|link| link.cut)
+    }
+
+    /// The steady delay of all bytes to a node.
+    pub(super) fn latency(&self, to: NodeId) -> Duration {
+        self.link_delay + self.link_faults(to).map_or(Duration::ZERO, |link| duration(link.latency).min(MAX_DELAY))
+    }
+
+    /// The bytes per second to a node, if they are limited.
+    pub(super) fn bandwidth(&self, to: NodeId) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.link_faults(to)?.bandwidth)
+    }
+
+    /// Takes the link to a node for `time`, as soon after `ready` as it is free. Returns when that time ends.
+    pub(super) fn occupy(&self, to: NodeId, ready: Instant, time: Duration) -> Instant {
+        let mut links = locked(&self.busy_until);
+        let busy_until = links.entry(to).or_insert(ready);
+        *busy_until = ready.max(*busy_until) + time;
+        *busy_until
     }
 
     fn link_faults(&self, to: NodeId) -> Option<LinkFaults> {
@@ -85,24 +111,18 @@ pub(crate) struct FaultInjector {
     // The size of delayed frames in bytes, and its maximum.
     delayed_bytes: Rc<Cell<usize>>,
     budget: usize,
-    line: Rc<DelayLine>,
 }
 
 impl FaultInjector {
     /// An injector that delays at most `budget` bytes, and drops everything beyond.
     pub(crate) fn new(faults: Arc<Faults>, seed: u64, budget: usize) -> FaultInjector {
-        let line = Rc::new(DelayLine::new(faults.link_delay));
-        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), delayed_bytes: Rc::default(), budget, line }
+        FaultInjector { faults, rng: RefCell::new(Rng::new(seed)), delayed_bytes: Rc::default(), budget }
     }
 
-    /// Handles a frame for a node if there are faults or a delay for it; otherwise returns false, and the caller must
-    /// send it.
+    /// Handles a frame for a node if there are faults for it; otherwise returns false, and the caller must send it.
+    /// Latency and bandwidth apply later, in the outbox.
     pub(crate) fn intercept(&self, to: NodeId, outbox: &Rc<Outbox>, encode: impl Fn(&mut Vec<u8>)) -> bool {
-        let link = match self.faults.link_faults(to) {
-            Some(link) => link,
-            None if self.faults.link_delay.is_zero() => return false,
-            None => LinkFaults::default(),
-        };
+        let Some(link) = self.faults.link_faults(to) else { return false };
         let mut frame = Vec::new();
         encode(&mut frame);
         if frame.len() > LIMIT_PEER {
@@ -128,7 +148,7 @@ impl FaultInjector {
         }
         for _ in 0..copies {
             if !link.held && link.delay.0 == 0 {
-                self.line.send(outbox, &frame);
+                send_frame(outbox, &frame);
             } else if self.delayed_bytes.get() + frame.len() <= self.budget {
                 let delay = Duration::from_micros(rng.below(link.delay.0.saturating_mul(2).max(1)));
                 self.send_later(to, delay, outbox, frame.clone());
@@ -141,7 +161,6 @@ impl FaultInjector {
     fn send_later(&self, to: NodeId, delay: Duration, outbox: &Rc<Outbox>, frame: Vec<u8>) {
         let outbox = outbox.clone();
         let delayed_bytes = self.delayed_bytes.clone();
-        let line = self.line.clone();
         let mut calls = self.faults.calls.subscribe();
         delayed_bytes.set(delayed_bytes.get() + frame.len());
         actix_rt::spawn(async move {
@@ -149,9 +168,17 @@ impl FaultInjector {
             let is_released = |call: &FaultsCall| !call.links.iter().any(|link| link.to == to && link.held);
             // If the node stops, the frame is dropped.
             if calls.wait_for(is_released).await.is_ok() {
-                line.send(&outbox, &frame);
+                send_frame(&outbox, &frame);
             }
             delayed_bytes.set(delayed_bytes.get() - frame.len());
         });
+    }
+}
+
+/// Writes a frame now, unless its link is down.
+fn send_frame(outbox: &Outbox, frame: &[u8]) {
+    if outbox.is_attached() {
+        outbox.append(LIMIT_PEER, |out| out.extend_from_slice(frame));
+        outbox.flush();
     }
 }

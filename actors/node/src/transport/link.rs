@@ -43,6 +43,7 @@ use tokio::time::{MissedTickBehavior, sleep, sleep_until, timeout};
 use tokio_util::codec::Decoder;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::delay_line::DelayLine;
 use super::faults::{FaultInjector, Faults, trigger_failpoint};
 use super::hello::LocalIdentity;
 use super::probe::{PROBE_INTERVAL, Prober};
@@ -489,6 +490,9 @@ impl Links {
         tasks: &Tasks,
     ) {
         let outbox = Rc::new(Outbox::new(IDLE_BUFFER_BYTES));
+        if let Some(injector) = &self.injector {
+            outbox.set_delay_line(DelayLine::one_way(injector.faults.clone(), node));
+        }
         let up = Rc::new(Cell::new(None));
         let end = CancellationToken::new();
         let link = Link {
@@ -842,6 +846,10 @@ impl Link {
         let sent = self.links.clock.now();
         let welcome = greet(tokio::io::split(stream), &self.identity.hello(), LIMIT_HELLO).await?.welcome;
         self.identity.check_welcome(self.node, &welcome).map_err(LinkError::WrongPeer)?;
+        if let Some(faults) = &self.faults {
+            // The handshake bypasses the delay line, but the link's first timeouts derive from it.
+            sleep(2 * faults.latency(self.node)).await;
+        }
         self.hello_time.borrow_mut().record(self.links.clock.now().since(sent));
         Ok(welcome.version)
     }

@@ -8,12 +8,15 @@
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::io::{self, IoSlice};
+use std::time::Instant;
 
 use drachma_protocol::wire::frame::HANDSHAKE;
 use drachma_tls::RecordLayer;
 
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
+
+use super::delay_line::{self, DelayLine};
 
 /// The outgoing data of a connection, shared by those that add frames and the task that owns the connection.
 pub(crate) struct Outbox {
@@ -32,6 +35,8 @@ struct State {
     // `pending[written..]` is waiting.
     pending: Vec<u8>,
     written: usize,
+    // Holds back the end of `pending`, if faults may be injected.
+    line: Option<Box<DelayLine>>,
     // Whether the socket is full, so that the task must wait until it accepts more.
     stuck: bool,
     // Counts successful writes, to detect a lack of progress.
@@ -47,6 +52,7 @@ impl Outbox {
             records: None,
             pending: Vec::new(),
             written: 0,
+            line: None,
             stuck: false,
             progress: 0,
             failed: false,
@@ -62,6 +68,12 @@ impl Outbox {
     /// Sets the version, as agreed on in the handshake.
     pub(crate) fn set_version(&self, version: u8) {
         self.version.set(version);
+    }
+
+    /// Sends the bytes that are appended from now on through a delay line. While that holds any, the socket counts as
+    /// full.
+    pub(super) fn set_delay_line(&self, line: DelayLine) {
+        self.state.borrow_mut().line = Some(Box::new(line));
     }
 
     /// Sets the socket with its encryption, and discards the waiting bytes.
@@ -105,6 +117,8 @@ impl Outbox {
         let added = state.pending.len() - start;
         if added > limit {
             state.pending.truncate(start);
+        } else if let Some(line) = &mut state.line {
+            line.push(Instant::now(), added);
         }
         added
     }
@@ -114,8 +128,11 @@ impl Outbox {
     pub(crate) fn flush(&self) -> usize {
         let mut state = self.state.borrow_mut();
         let Some(socket) = state.socket.clone() else { return 0 };
+        if let Some(line) = &mut state.line {
+            line.advance(Instant::now());
+        }
         let mut taken = 0;
-        while !state.failed && state.waiting() > 0 {
+        while !state.failed && state.waiting() > state.held() {
             match state.write(&socket) {
                 Ok(0) => state.failed = true,
                 Ok(count) => taken += count,
@@ -155,6 +172,11 @@ impl Outbox {
 
     /// Waits until the socket may accept more.
     pub(crate) async fn writable(&self) {
+        let held_until = self.state.borrow().held_until();
+        if let Some(due) = held_until {
+            // Boxed, so that other connections do not pay for its timer.
+            return Box::pin(delay_line::sleep_until(due)).await;
+        }
         let socket = self.state.borrow().socket.clone();
         match socket {
             // The next write reports any error.
@@ -200,9 +222,18 @@ impl State {
         self.pending.len() - self.written + self.records.as_ref().map_or(0, |records| records.unsent())
     }
 
+    fn held(&self) -> usize {
+        self.line.as_ref().map_or(0, |line| line.held())
+    }
+
+    // When the delay line releases more, if all other bytes are written.
+    fn held_until(&self) -> Option<Instant> {
+        self.line.as_ref().filter(|line| line.held() == self.waiting())?.deadline()
+    }
+
     // Writes once, and returns the number of bytes that the socket accepted.
     fn write(&mut self, socket: &OwnedWriteHalf) -> io::Result<usize> {
-        let rest = &self.pending[self.written..];
+        let rest = &self.pending[self.written..self.pending.len() - self.held()];
         let Some(records) = &mut self.records else {
             return socket.try_write(rest).inspect(|count| self.written += count);
         };
@@ -214,6 +245,9 @@ impl State {
         self.pending = Vec::new();
         self.written = 0;
         self.stuck = false;
+        if let Some(line) = &mut self.line {
+            line.clear();
+        }
     }
 
     fn compact(&mut self, keep: usize) {
