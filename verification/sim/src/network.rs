@@ -80,6 +80,10 @@ pub struct LinkFaultRates {
     pub truncate: u32,
     /// Additional mean delay in microseconds; frames may overtake each other.
     pub delay: u64,
+    /// Additional steady delay in microseconds; frames keep their order.
+    pub latency: u64,
+    /// In bytes per second, if it is limited.
+    pub bandwidth: Option<u64>,
 }
 
 impl LinkFaultRates {
@@ -91,6 +95,8 @@ impl LinkFaultRates {
             corrupt: a.corrupt.max(b.corrupt),
             truncate: a.truncate.max(b.truncate),
             delay: a.delay.max(b.delay),
+            latency: a.latency.max(b.latency),
+            bandwidth: a.bandwidth.into_iter().chain(b.bandwidth).min(),
         };
         all.iter().fold(LinkFaultRates::default(), worse)
     }
@@ -165,17 +171,26 @@ struct LinkState {
 }
 
 impl LinkState {
+    fn steady_delay(&self) -> u64 {
+        self.delay + LinkFaultRates::worst(&self.faults).latency
+    }
+
+    fn usable_bandwidth(&self) -> Option<u64> {
+        self.bandwidth.into_iter().chain(LinkFaultRates::worst(&self.faults).bandwidth).min()
+    }
+
     /// Queues a frame behind the earlier ones. Returns a report for each [`BACKLOG_INTERVAL`] that ends during its turn.
     fn enqueue(&mut self, now: u64, bytes: usize) -> Vec<BacklogReport> {
         if self.busy_until <= now {
             self.busy_since = now;
             self.busy_until = now;
         }
-        let Some(bandwidth) = self.bandwidth else { return Vec::new() };
+        let Some(bandwidth) = self.usable_bandwidth() else { return Vec::new() };
         let reported = (self.busy_until - self.busy_since) / BACKLOG_INTERVAL.0;
         self.busy_until += bytes as u64 * 1_000_000 / bandwidth.max(1);
         let due = (self.busy_until - self.busy_since) / BACKLOG_INTERVAL.0;
-        let report = |age| BacklogReport { at: self.busy_since + self.delay + age, age, connection: self.connection };
+        let report =
+            |age| BacklogReport { at: self.busy_since + self.steady_delay() + age, age, connection: self.connection };
         (reported + 1..=due).map(|number| report(number * BACKLOG_INTERVAL.0)).collect()
     }
 }
@@ -212,20 +227,20 @@ impl Network {
 
     /// The steady delay of one direction, in microseconds.
     pub fn delay(&self, link: Link) -> u64 {
-        self.links.get(&link).map_or(0, |state| state.delay)
+        self.links.get(&link).map_or(0, LinkState::steady_delay)
     }
 
     /// Decides what happens to a frame of `bytes` that is sent now.
     pub fn send(&mut self, now: u64, from: Endpoint, to: Endpoint, bytes: usize) -> Delivery {
         let Network { options, rng, links } = self;
         let state = links.entry((from, to)).or_default();
-        let LinkFaultRates { loss, duplicate, corrupt, truncate, delay } = LinkFaultRates::worst(&state.faults);
+        let LinkFaultRates { loss, duplicate, corrupt, truncate, delay, .. } = LinkFaultRates::worst(&state.faults);
         if state.cuts > 0 || now < state.broken_until || permille(rng, options.loss + u64::from(loss)) {
             return Delivery::default();
         }
         let mut backlogs = state.enqueue(now, bytes);
         backlogs.retain(|report| report.at >= state.clogged_until);
-        let earliest = state.busy_until + state.delay;
+        let earliest = state.busy_until + state.steady_delay();
         let outside_stream = |at| Some(Arrival { at, connection: None, damage: FrameDamage::None });
         let straggles = permille(rng, options.straggler);
         let first = if straggles {
@@ -236,7 +251,7 @@ impl Network {
                 // A burst, in order or not.
                 at = state.clogged_until + if options.in_order { 0 } else { exponential(rng, options.mean_delay) };
             }
-            if (options.in_order || state.bandwidth.is_some()) && delay == 0 {
+            if (options.in_order || state.usable_bandwidth().is_some()) && delay == 0 {
                 at = at.max(state.last);
                 state.last = at;
             }
@@ -314,7 +329,7 @@ impl Network {
         let state = self.links.entry(link).or_default();
         state.connection += 1;
         state.broken_until = until;
-        if state.bandwidth.is_some() {
+        if state.usable_bandwidth().is_some() {
             state.busy_until = now;
             state.last = now;
         }
@@ -376,6 +391,13 @@ impl Network {
         for state in self.links.values_mut() {
             if state.clogged_until > now {
                 state.connection += 1;
+                state.last = now;
+                state.stream = ReceiveBuffer::default();
+            }
+            // The queue of a throttled link could take longer than any recovery may.
+            if state.usable_bandwidth() != state.bandwidth && state.busy_until > now {
+                state.connection += 1;
+                state.busy_until = now;
                 state.last = now;
                 state.stream = ReceiveBuffer::default();
             }

@@ -155,6 +155,13 @@ pub struct RoleSlot {
     pub posted: u64,
 }
 
+/// A fault that prolongs syncs. Its times are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowSyncs {
+    pub time: u64,
+    pub until: u64,
+}
+
 pub struct Node {
     pub id: NodeId,
     /// How often the node has started. Events that were scheduled during an earlier boot are ignored.
@@ -168,6 +175,8 @@ pub struct Node {
     pub step_duration: u64,
     /// The steady part of each sync of its disk in microseconds, usually 0. It outlasts restarts and the healing.
     pub sync_time: u64,
+    /// The faults that prolong the syncs of its log. They outlast restarts, but not the healing.
+    pub slow_syncs: Vec<SlowSyncs>,
     /// A step that takes time is in progress.
     pub busy: bool,
     /// Its roles; none while it is down.
@@ -246,6 +255,7 @@ impl Node {
             last_step_time: Time(0),
             step_duration: 0,
             sync_time: 0,
+            slow_syncs: Vec::new(),
             busy: false,
             role_slots: Vec::new(),
             up: false,

@@ -19,6 +19,7 @@ pub(super) enum FaultEvidence {
     /// A node was paused at the point with this name.
     PausedAt(&'static str),
     LinksFaulty,
+    SyncsSlow,
     DiskDamaged,
     DiskFailed,
     LeaderMoved,
@@ -42,7 +43,8 @@ impl FaultEvidence {
         match verb {
             Kill | Restart | Pause | Resume | Slow | PowerLoss | JumpClock | DriftClock | SetClocks => None,
             Lose | Duplicate | Delay | Corrupt | Break | Partition | Mute | Deafen | Bridge | Clog | Swizzle
-            | CutClients | LoseRequests | LoseAnswers => Some(FaultEvidence::LinksFaulty),
+            | Latency | Throttle | CutClients | LoseRequests | LoseAnswers => Some(FaultEvidence::LinksFaulty),
+            SlowSync => Some(FaultEvidence::SyncsSlow),
             Flip | Rot | Misplace | Truncate | Wipe => Some(FaultEvidence::DiskDamaged),
             Misread | Fill | FailSync => Some(FaultEvidence::DiskFailed),
             Move => Some(FaultEvidence::LeaderMoved),
@@ -62,6 +64,7 @@ impl fmt::Display for Missing {
         match self.0 {
             FaultEvidence::KilledAt(point) | FaultEvidence::PausedAt(point) => write!(f, "no node reached `{point}`"),
             FaultEvidence::LinksFaulty => f.write_str("no node confirmed a network fault"),
+            FaultEvidence::SyncsSlow => f.write_str("no node confirmed a sync time"),
             FaultEvidence::DiskDamaged => f.write_str("no disk was damaged"),
             FaultEvidence::DiskFailed => f.write_str("no disk failed"),
             FaultEvidence::LeaderMoved => f.write_str("no leadership was transferred"),

@@ -65,7 +65,7 @@ pub(crate) enum ChaosCommand {
 #[derive(Args, Clone, Debug)]
 #[command(
     after_help = "Starts a throwaway cluster on this machine, with free ports and temporary data directories. It has 9 \
-                  nodes in 3 groups, unless you pass --config. Ctrl-C stops the run and reports what it has \
+                  nodes in 3 groups and 3 zones, unless you pass --config. Ctrl-C stops the run and reports what it has \
                   measured.\nExit status: 0 all checks passed; 1 a check failed; 2 invalid script or options; 3 \
                   undecided; 130 interrupted."
 )]

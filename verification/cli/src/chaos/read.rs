@@ -1,6 +1,7 @@
 //! Parses a fault script. Every value is checked, and every error has its position.
 
-use std::ops::Range;
+use std::collections::BTreeSet;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use drachma_config::{ConfigSource, Settings, SettingsError};
@@ -15,6 +16,12 @@ use toml::Spanned;
 type Value<T> = Option<Spanned<T>>;
 
 const MAX_RUN_LENGTH: Duration = Duration::from_secs(86_400);
+/// The allowed round trips and sync times. Nodes inject no longer ones.
+const STEADY_TIMES: Range<Duration> = Duration::from_micros(10)..Duration::from_secs(10);
+/// The units of a bandwidth, in bytes per second.
+const BANDWIDTH_UNITS: [(&str, u64); 3] = [("kbit/s", 125), ("Mbit/s", 125_000), ("Gbit/s", 125_000_000)];
+/// The allowed bandwidths in bytes per second: 10 kbit/s to 100 Gbit/s.
+const BANDWIDTHS: RangeInclusive<u64> = 1_250..=12_500_000_000;
 
 /// A script as written in the file.
 #[derive(Debug, Deserialize)]
@@ -44,11 +51,15 @@ struct RawStep {
     #[serde(rename = "do")]
     verbs: Spanned<OneOrMore>,
     whom: Option<Spanned<OneOrMore>>,
+    peers: Option<Spanned<OneOrMore>>,
     #[serde(rename = "for")]
     length: Value<String>,
     share: Value<i64>,
     by: Value<String>,
     times: Value<i64>,
+    round_trip: Value<String>,
+    bandwidth: Value<String>,
+    sync_time: Value<String>,
 }
 
 /// `"a"` or `["a", "b"]`.
@@ -182,9 +193,11 @@ impl Reader<'_> {
             None => None,
             every => Some(self.duration(every, last, Duration::from_millis(10)..last, "every")?),
         };
-        let selector = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |selector| self.node_selector(selector))?;
+        let selector = raw.whom.as_ref().map_or(Ok(NodeSelector::Any), |whom| self.node_selector(whom, "whom"))?;
+        let peers = raw.peers.as_ref().map(|peers| self.peers(peers, &selector, &verbs)).transpose()?;
+        self.check_amounts(raw, &verbs)?;
         let are_many = matches!(&selector, NodeSelector::All | NodeSelector::Group(_))
-            || matches!(&selector, NodeSelector::Nodes(all) if all.len() > 1);
+            || matches!(&selector, NodeSelector::Nodes(all) | NodeSelector::Zone { nodes: all, .. } if all.len() > 1);
         if are_many && let (Some(Trigger::Point(_)), Some(at)) = (on, &raw.whom) {
             return self
                 .error_at(at.span(), "only one node at a time reaches a point in the protocol: name a node, or `any`");
@@ -194,13 +207,80 @@ impl Reader<'_> {
             on,
             every,
             selector,
+            peers,
             length: if raw.length.is_none() { FOREVER } else { span(&raw.length, last, "for")? },
             // From percent to per mille.
             share: self.number(&raw.share, 10, 1..101, "share")? as u32 * 10,
             by: self.duration(&raw.by, Duration::from_millis(20), Duration::from_micros(1)..MAX_RUN_LENGTH, "by")?,
             factor: self.number(&raw.times, 10, 2..1_001, "times")? as u32,
+            round_trip: self.duration(&raw.round_trip, Duration::ZERO, STEADY_TIMES, "round_trip")?,
+            bandwidth: raw.bandwidth.as_ref().map_or(Ok(0), |bandwidth| self.bandwidth(bandwidth))?,
+            sync_time: self.duration(&raw.sync_time, Duration::ZERO, STEADY_TIMES, "sync_time")?,
             verbs,
         })
+    }
+
+    /// Checks that the faults without a default amount come with their keys, and the reverse.
+    fn check_amounts(&self, raw: &RawStep, verbs: &[Verb]) -> Result<(), SettingsError> {
+        for (verb, key, value, example) in [
+            (Verb::Latency, "round_trip", &raw.round_trip, "30ms"),
+            (Verb::Throttle, "bandwidth", &raw.bandwidth, "20Mbit/s"),
+            (Verb::SlowSync, "sync_time", &raw.sync_time, "2ms"),
+        ] {
+            let word = verb.word();
+            match value {
+                None if verbs.contains(&verb) => {
+                    let message = format!("`{word}` needs a `{key}`, such as {key} = \"{example}\"");
+                    return self.error_at(raw.verbs.span(), message);
+                }
+                Some(value) if !verbs.contains(&verb) => {
+                    return self.error_at(value.span(), format!("`{key}` has no effect without do = \"{word}\""));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses a bandwidth, and returns it in bytes per second.
+    fn bandwidth(&self, value: &Spanned<String>) -> Result<u64, SettingsError> {
+        let text = value.get_ref();
+        let in_unit =
+            |(unit, bytes): (&str, u64)| Some(text.strip_suffix(unit)?.parse::<u64>().ok()?.saturating_mul(bytes));
+        let message = match BANDWIDTH_UNITS.into_iter().find_map(in_unit) {
+            Some(bandwidth) if BANDWIDTHS.contains(&bandwidth) => return Ok(bandwidth),
+            Some(_) => format!("bandwidth must be 10kbit/s to 100Gbit/s, got {text}"),
+            None => format!(
+                "bandwidth: expected a whole number with a unit, such as `500kbit/s`, `20Mbit/s` or `1Gbit/s`, got `{text}`"
+            ),
+        };
+        self.error_at(value.span(), message)
+    }
+
+    /// Parses the other ends of the links of `whom`.
+    fn peers(
+        &self,
+        written: &Spanned<OneOrMore>,
+        whom: &NodeSelector,
+        verbs: &[Verb],
+    ) -> Result<NodeSelector, SettingsError> {
+        if let Some(verb) = verbs.iter().find(|verb| !verb.has_peers()) {
+            let allowed: Vec<&str> = Verb::all().filter(|verb| verb.has_peers()).map(Verb::word).collect();
+            let message = format!("`peers` does not apply to `{}`, only to {}", verb.word(), allowed.join(", "));
+            return self.error_at(written.span(), message);
+        }
+        let peers = self.node_selector(written, "peers")?;
+        let is_one_node = match &peers {
+            NodeSelector::Nodes(nodes) | NodeSelector::Zone { nodes, .. } => nodes.len() == 1,
+            other => matches!(other, NodeSelector::Leader(Some(_))),
+        };
+        let needs_two_sides = verbs.iter().any(|verb| matches!(verb, Verb::Partition | Verb::Mute | Verb::Deafen));
+        let is_drawn = matches!(peers, NodeSelector::Any | NodeSelector::Follower(_) | NodeSelector::Leader(None));
+        if peers == *whom && (is_one_node || (needs_two_sides && !is_drawn)) {
+            return self
+                .error_at(written.span(), format!("`whom` and `peers` are both `{peers}`; name the other side"));
+        }
+        Ok(peers)
     }
 
     fn verbs(&self, written: &Spanned<OneOrMore>, is_real: bool) -> Result<Vec<Verb>, SettingsError> {
@@ -260,7 +340,7 @@ impl Reader<'_> {
         }
     }
 
-    fn node_selector(&self, written: &Spanned<OneOrMore>) -> Result<NodeSelector, SettingsError> {
+    fn node_selector(&self, written: &Spanned<OneOrMore>, key: &str) -> Result<NodeSelector, SettingsError> {
         let words = written.get_ref().words();
         let group = |name: &str| self.group(written, name);
         match words {
@@ -269,6 +349,7 @@ impl Reader<'_> {
                 "any" => Ok(NodeSelector::Any),
                 "leader" => Ok(NodeSelector::Leader(None)),
                 "follower" => Ok(NodeSelector::Follower(None)),
+                word if word.starts_with(ZONE) => self.zone(written, &word[ZONE.len()..]),
                 word => match (word.strip_prefix("leader of "), word.strip_prefix("follower of ")) {
                     (Some(name), _) => group(name).map(|group| NodeSelector::Leader(Some(group))),
                     (_, Some(name)) => group(name).map(|group| NodeSelector::Follower(Some(group))),
@@ -276,7 +357,7 @@ impl Reader<'_> {
                     _ => self.node(written, word).map(|node| NodeSelector::Nodes(vec![node])),
                 },
             },
-            [] => self.error_at(written.span(), "`whom` is empty"),
+            [] => self.error_at(written.span(), format!("`{key}` is empty")),
             words => {
                 words.iter().map(|word| self.node(written, word)).collect::<Result<_, _>>().map(NodeSelector::Nodes)
             }
@@ -290,12 +371,27 @@ impl Reader<'_> {
             None => {
                 let message = format!(
                     "unknown node `{name}`; expected {}, `all`, `any`, `leader`, `leader of g1`, `follower`, `follower \
-                     of g1` or `g1`",
+                     of g1`, `g1` or `zone NAME`",
                     nodes.join(", ")
                 );
                 self.error_at(at.span(), message)
             }
         }
+    }
+
+    fn zone<T>(&self, at: &Spanned<T>, name: &str) -> Result<NodeSelector, SettingsError> {
+        let facts = &self.cluster.cluster_map().nodes;
+        let zones: BTreeSet<&str> = facts.iter().filter_map(|fact| fact.zone.as_deref()).collect();
+        if zones.is_empty() {
+            return self
+                .error_at(at.span(), "the cluster has no zones; set `zone` in each [[node]] of its configuration");
+        }
+        if !zones.contains(name) {
+            let zones = Vec::from_iter(zones).join(", ");
+            return self.error_at(at.span(), format!("unknown zone `{name}`; expected one of {zones}"));
+        }
+        let nodes = facts.iter().filter(|fact| fact.zone.as_deref() == Some(name)).map(|fact| fact.node).collect();
+        Ok(NodeSelector::Zone { name: name.to_owned(), nodes })
     }
 
     fn group<T>(&self, at: &Spanned<T>, name: &str) -> Result<GroupId, SettingsError> {
@@ -318,6 +414,8 @@ fn unknown(kind: &str, word: &str, allowed: &[&str]) -> String {
     }
 }
 
+/// What the name of a zone follows.
+const ZONE: &str = "zone ";
 /// A coordinator has requested votes but has not decided.
 const BETWEEN: &str = "coordinator between prepare and decide";
 /// Some node knows that a group has lost a voter.

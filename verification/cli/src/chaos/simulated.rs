@@ -114,8 +114,8 @@ fn was_seen(coverage: &Coverage, effect: FaultEvidence) -> bool {
     let any = |kind, names: &[&str]| names.iter().any(|name| coverage.count(kind, name) > 0);
     match effect {
         FaultEvidence::KilledAt(point) | FaultEvidence::PausedAt(point) => any(CoverageKind::Point, &[point]),
-        // The simulated network needs no node's cooperation.
-        FaultEvidence::LinksFaulty => true,
+        // The simulated network and disks need no node's cooperation.
+        FaultEvidence::LinksFaulty | FaultEvidence::SyncsSlow => true,
         FaultEvidence::DiskDamaged => any(
             CoverageKind::Damage,
             &["bit flipped", "file truncated", "write misdirected", "directory formatted anew"],

@@ -56,6 +56,14 @@ fn an_error_gives_its_position_and_the_allowed_values() {
         ("do = \"wipe\"\non = \"after vote\"", "4:6", "`wipe` needs another trigger"),
         ("do = \"kill\"\non = \"after vote\"\nwhom = \"g1\"", "5:8", "only one node at a time"),
         ("do = \"jump-clock\"", "3:6", "real processes share the system clock"),
+        ("do = 'latency'", "3:6", "`latency` needs a `round_trip`, such as round_trip = \"30ms\""),
+        ("do = 'delay'\nround_trip = '5ms'", "4:14", "`round_trip` has no effect without do = \"latency\""),
+        ("do = 'slow-sync'\nsync_time = '1m'", "4:13", "sync_time must be 10us to 10s, got 1m"),
+        ("do = 'throttle'\nbandwidth = '20MB'", "4:13", "such as `500kbit/s`, `20Mbit/s` or `1Gbit/s`, got `20MB`"),
+        ("do = 'throttle'\nbandwidth = '0Mbit/s'", "4:13", "bandwidth must be 10kbit/s to 100Gbit/s"),
+        ("do = 'kill'\nwhom = 'zone d'", "4:8", "unknown zone `d`; expected one of a, b, c"),
+        ("do = 'kill'\npeers = 'n2'", "4:9", "`peers` does not apply to `kill`, only to lose, "),
+        ("do = 'lose'\nwhom = 'n2'\npeers = 'n2'", "5:9", "`whom` and `peers` are both `n2`"),
         ("at = \"1s\"", "2:1", "missing field `do`"),
     ] {
         let error = step(text).expect_err(text);
@@ -100,7 +108,7 @@ fn the_scenarios_have_every_fault_and_every_workload_most_of_them_on_real_proces
     };
     // `ScriptStep::faults` numbers the kinds of faults. No scenario has two of them yet: two versions of a node, and a
     // service that places shards.
-    let all: BTreeSet<u8> = (1..=27).filter(|fault| ![18, 27].contains(fault)).collect();
+    let all: BTreeSet<u8> = (1..=30).filter(|fault| ![18, 27].contains(fault)).collect();
     assert_eq!(faults(false), all);
     assert!(faults(true).len() >= 20, "{:?}", faults(true));
     for workload in Workload::ALL {
@@ -165,6 +173,29 @@ fn a_stall_at_the_end_of_a_run_shows_in_its_latency_and_its_timeline() {
     let [leading, paused] = &report["states"].as_array().expect("a list")[..] else { panic!("{report}") };
     assert_eq!((&leading["group"], &leading["to_us"]), (&"g1".into(), &paused["from_us"]));
     assert!(paused["state"] == "paused" && paused["to_us"].as_u64() >= Some(990_000), "{report}");
+}
+
+#[test]
+fn simulated_payments_take_as_long_as_the_links_and_disks_of_a_script() {
+    let cluster = "node = [{ id = 'n1', zone = 'a' }, { id = 'n2', zone = 'b' }]\n\
+                   group = [{ id = 'g1', nodes = ['n1', 'n2'] }]\n\
+                   data_set = { accounts = 10, initial_balance = 1000 }";
+    for (fault, least_millis) in [
+        ("do = 'latency', peers = 'zone b', round_trip = '80ms'", 80),
+        ("do = 'throttle', bandwidth = '40kbit/s'", 20),
+        ("do = 'slow-sync', sync_time = '50ms'", 50),
+    ] {
+        let settings = Settings::parse(cluster, "cluster.toml").expect("a cluster");
+        let text =
+            format!("proves = 'p'\nlength = '4s'\nclients = 1\nrate = 10\nstep = [{{ whom = 'zone a', {fault} }}]");
+        let script = read::read(&text, "s.toml", &settings).expect("a script");
+        let file = "s.toml".to_owned();
+        let plan = ChaosPlan { file, script, settings, seed: 7, history: None, http: false, overrides: String::new() };
+        let report = simulated::run(&plan);
+        assert_eq!(report.state(), report::CheckStatus::Pass, "{report}");
+        let median = report.to_json()["latency_us"]["p50"].as_u64().expect("there were payments") / 1_000;
+        assert!((least_millis..10 * least_millis).contains(&median), "{fault}: {report}");
+    }
 }
 
 #[test]

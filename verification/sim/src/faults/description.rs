@@ -59,6 +59,9 @@ impl fmt::Display for FaultAction {
             FaultAction::Slow(node, step, length) => {
                 write!(f, "slow {node} down to {} per step, for {}", millis(*step), millis(*length))
             }
+            FaultAction::SlowSyncs { node, time, length } => {
+                write!(f, "slow the syncs of {node} down to {}, for {}", millis(*time), millis(*length))
+            }
             FaultAction::Blackout(crash, nodes) => {
                 write!(f, "{} {}", crash.verb(), list(nodes.iter().map(|(node, _)| node)))
             }
@@ -106,6 +109,12 @@ fn link_faults(rates: &LinkFaultRates) -> String {
     }
     if rates.delay > 0 {
         faults.push(format!("delay messages by {}", millis(rates.delay)));
+    }
+    if rates.latency > 0 {
+        faults.push(format!("add a latency of {}", millis(rates.latency)));
+    }
+    if let Some(bandwidth) = rates.bandwidth {
+        faults.push(format!("limit the bandwidth to {bandwidth} bytes a second"));
     }
     faults.join(", ")
 }

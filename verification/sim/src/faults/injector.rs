@@ -82,6 +82,12 @@ pub enum FaultAction {
     Rot(NodeId),
     /// Every step of this node takes the first duration, for the second.
     Slow(NodeId, u64, u64),
+    /// Each sync of this node's log takes at least `time`, for `length`.
+    SlowSyncs {
+        node: NodeId,
+        time: u64,
+        length: u64,
+    },
     /// Crash these nodes; each restarts after its own downtime.
     Blackout(Crash, Vec<(NodeId, u64)>),
     /// Move this node's monotonic clock forward.

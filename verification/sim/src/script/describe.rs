@@ -1,7 +1,5 @@
 //! Describes a step that is due in plain words, for the terminal, reports and traces.
 
-use std::time::Duration;
-
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::FailpointStep;
 
@@ -23,24 +21,34 @@ pub(super) fn list<T: ToString>(items: &[T]) -> String {
     }
 }
 
-/// A fault that begins at once. Changes of members and groups are described where their nodes are chosen.
-pub(super) fn fault(verb: Verb, step: &ScriptStep, subject: &Subject) -> String {
+/// A time in microseconds, such as `1.5 ms`.
+fn time(micros: u64) -> String {
+    if micros >= 1_000_000 { format!("{} s", micros as f64 / 1e6) } else { format!("{} ms", micros as f64 / 1e3) }
+}
+
+/// A fault that begins at once. `peers` names the other ends of its links, if the step does. Changes of members and
+/// groups are described where their nodes are chosen.
+pub(super) fn fault(verb: Verb, step: &ScriptStep, subject: &Subject, peers: Option<&str>) -> String {
     let name = &subject.name;
     let (s, its) = if subject.is_plural { ("", "their") } else { ("s", "its") };
     let percent = f64::from(step.share) / 10.0;
-    let by = Duration::from_micros(step.by);
-    let by = if by.as_secs() > 0 { format!("{} s", by.as_secs_f64()) } else { format!("{} ms", step.by as f64 / 1e3) };
+    let by = time(step.by);
+    let others = peers.unwrap_or("the other nodes");
+    let messages = peers.map_or("messages".to_owned(), |peers| format!("messages to and from {peers}"));
+    let links = peers.map_or_else(|| format!("on the links of {name}"), |peers| format!("between {name} and {peers}"));
     match verb {
-        Verb::Lose => format!("{name} drop{s} {percent} % of {its} messages"),
-        Verb::Duplicate => format!("{name} duplicate{s} {percent} % of {its} messages"),
-        Verb::Delay => format!("{name} delay{s} {its} messages by about {by}"),
-        Verb::Corrupt => format!("{name} corrupt{s} {percent} % of {its} messages"),
-        Verb::Break => format!("{name} break{s} the connection in {percent} % of {its} messages"),
-        Verb::Partition => format!("partition {name} from the other nodes"),
-        Verb::Mute => format!("block messages from {name} to the other nodes"),
-        Verb::Deafen => format!("block messages from the other nodes to {name}"),
+        Verb::Lose => format!("{name} drop{s} {percent} % of {its} {messages}"),
+        Verb::Duplicate => format!("{name} duplicate{s} {percent} % of {its} {messages}"),
+        Verb::Delay => format!("{name} delay{s} {its} {messages} by about {by}"),
+        Verb::Latency => format!("a round trip takes {} {links}", time(step.round_trip)),
+        Verb::Throttle => format!("limit the bandwidth to {} Mbit/s {links}", step.bandwidth as f64 * 8.0 / 1e6),
+        Verb::Corrupt => format!("{name} corrupt{s} {percent} % of {its} {messages}"),
+        Verb::Break => format!("{name} break{s} the connection in {percent} % of {its} {messages}"),
+        Verb::Partition => format!("partition {name} from {others}"),
+        Verb::Mute => format!("block messages from {name} to {others}"),
+        Verb::Deafen => format!("block messages from {others} to {name}"),
         Verb::Bridge => format!("split a group of {name} into two majorities that share one node"),
-        Verb::Clog => format!("hold back the messages of {name}, then deliver them at once"),
+        Verb::Clog => format!("hold back the messages {links}, then deliver them at once"),
         Verb::Swizzle => format!("stall the links of {name}, and release them in random order"),
         Verb::CutClients => format!("disconnect clients from {name}"),
         Verb::LoseRequests => format!("drop client requests to {name}"),
@@ -50,6 +58,7 @@ pub(super) fn fault(verb: Verb, step: &ScriptStep, subject: &Subject) -> String 
         Verb::Pause => format!("pause {name}"),
         Verb::Resume => format!("resume {name}"),
         Verb::Slow => format!("{name} run{s} {} times slower", step.factor),
+        Verb::SlowSync => format!("a disk sync takes {} on {name}", time(step.sync_time)),
         Verb::PowerLoss => format!("cut the power of {name}"),
         Verb::Flip => format!("kill {name} and flip a bit on disk"),
         Verb::Rot => format!("flip a bit on the disk of {name}"),
@@ -82,7 +91,7 @@ pub(super) fn fault_at(verb: Verb, step: &ScriptStep, node: Option<NodeId>, poin
         Some(node) => format!("{node} when it {condition}"),
         None => format!("the first node that {condition}"),
     };
-    fault(verb, step, &Subject { name, is_plural: false })
+    fault(verb, step, &Subject { name, is_plural: false }, None)
 }
 
 fn message_name(message: FailpointStep) -> &'static str {

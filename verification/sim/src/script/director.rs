@@ -145,11 +145,19 @@ impl Director {
         };
         // If any node may reach the point first, no target is chosen.
         let is_any_node = point.is_some() && step.selector == NodeSelector::Any;
+        let peers = match &step.peers {
+            Some(selector) => self.select_nodes(selector, verb, view)?,
+            None => self.nodes.clone(),
+        };
+        if step.peers.is_some() && links_between(&targets, &peers).is_empty() {
+            return None;
+        }
+        let peers_name = step.peers.as_ref().map(|selector| self.subject(selector, &peers, view).name);
         let text = match point {
             Some(point) => describe::fault_at(verb, step, targets.first().copied().filter(|_| !is_any_node), point),
-            None => describe::fault(verb, step, &self.subject(&step.selector, &targets, view)),
+            None => describe::fault(verb, step, &self.subject(&step.selector, &targets, view), peers_name.as_deref()),
         };
-        let actions = self.actions(step, verb, &targets, is_any_node);
+        let actions = self.actions(step, verb, &targets, &peers, is_any_node);
         let is_general = is_any_node || step.selector == NodeSelector::All || verb == Verb::SetClocks;
         let nodes = if is_general { Vec::new() } else { targets };
         Some(DueStep { verb, text, nodes, length: if verb.has_length() { step.length } else { 0 }, actions })
@@ -159,6 +167,7 @@ impl Director {
         let names = describe::list(targets);
         let is_plural = targets.len() > 1;
         let name = match selector {
+            NodeSelector::Zone { .. } => return Subject { name: selector.to_string(), is_plural: false },
             NodeSelector::Leader(_) => {
                 let led = view.leaders.iter().filter(|(_, leader)| targets.contains(leader));
                 let groups: Vec<GroupId> = led.map(|(group, _)| *group).collect();
@@ -187,7 +196,7 @@ impl Director {
             _ => view.running.contains(node),
         };
         let choice: Vec<NodeId> = match selector {
-            NodeSelector::Nodes(nodes) => return Some(nodes.clone()),
+            NodeSelector::Nodes(nodes) | NodeSelector::Zone { nodes, .. } => return Some(nodes.clone()),
             NodeSelector::All => return Some(self.nodes.clone()),
             NodeSelector::Group(group) => return Some(members(Some(*group)).collect()),
             NodeSelector::Leader(group) => members(*group).filter(|node| led_by(node, *group) && fits(node)).collect(),
@@ -199,7 +208,14 @@ impl Director {
         if choice.is_empty() { None } else { Some(vec![pick(&mut self.rng, &choice)]) }
     }
 
-    fn actions(&mut self, step: &ScriptStep, verb: Verb, targets: &[NodeId], is_any_node: bool) -> Vec<FaultAction> {
+    fn actions(
+        &mut self,
+        step: &ScriptStep,
+        verb: Verb,
+        targets: &[NodeId],
+        peers: &[NodeId],
+        is_any_node: bool,
+    ) -> Vec<FaultAction> {
         let length = step.length;
         if let Some(Trigger::Point(point)) = step.on {
             let node = targets.first().copied().filter(|_| !is_any_node);
@@ -208,7 +224,7 @@ impl Director {
                 verb => FaultAction::CrashAt(node, point, 0, crash(verb), length),
             }];
         }
-        let others: Vec<NodeId> = self.nodes.iter().copied().filter(|node| !targets.contains(node)).collect();
+        let others: Vec<NodeId> = peers.iter().copied().filter(|node| !targets.contains(node)).collect();
         let each = |action: &dyn Fn(NodeId) -> FaultAction| targets.iter().map(|node| action(*node)).collect();
         // Damage is found at the next start.
         let damage = |disk_damage| {
@@ -218,8 +234,14 @@ impl Director {
             targets.iter().flat_map(damage_and_kill).collect()
         };
         match verb {
-            Verb::Lose | Verb::Duplicate | Verb::Delay | Verb::Corrupt | Verb::Break => {
-                vec![FaultAction::LinkFaults(self.links_of(targets), link_faults(step, verb), length)]
+            Verb::Lose
+            | Verb::Duplicate
+            | Verb::Delay
+            | Verb::Latency
+            | Verb::Throttle
+            | Verb::Corrupt
+            | Verb::Break => {
+                vec![FaultAction::LinkFaults(links_between(targets, peers), link_faults(step, verb), length)]
             }
             Verb::Partition => vec![FaultAction::Cut(between_sides(targets, &others, Direction::Both), length)],
             Verb::Mute => vec![FaultAction::Cut(between_sides(targets, &others, Direction::Forward), length)],
@@ -231,7 +253,7 @@ impl Director {
                 vec![FaultAction::Cut(bridge(&mut self.rng, members, &self.nodes), length)]
             }
             Verb::Clog => {
-                vec![FaultAction::Clog(self.links_of(targets).into_iter().map(|link| (link, length)).collect())]
+                vec![FaultAction::Clog(links_between(targets, peers).into_iter().map(|link| (link, length)).collect())]
             }
             Verb::Swizzle => vec![FaultAction::Swizzle(swizzle(&mut self.rng, targets, length))],
             Verb::CutClients => vec![FaultAction::Cut(client_links(self.clients, targets, Direction::Both), length)],
@@ -248,6 +270,7 @@ impl Director {
             Verb::Pause => each(&|node| FaultAction::Pause(node, length)),
             Verb::Resume => each(&FaultAction::Resume),
             Verb::Slow => each(&|node| FaultAction::Slow(node, u64::from(step.factor) * USUAL_STEP, length)),
+            Verb::SlowSync => each(&|node| FaultAction::SlowSyncs { node, time: step.sync_time, length }),
             Verb::Flip => damage(DiskDamage::Rot),
             Verb::Rot => each(&FaultAction::Rot),
             Verb::Misplace => damage(DiskDamage::Misdirect),
@@ -282,13 +305,12 @@ impl Director {
         let target = (!targets.is_empty()).then(|| pick(&mut self.rng, &targets))?;
         Some(FaultAction::MoveShard(source, target, self.rng.below(1 << 16) as usize))
     }
+}
 
-    /// Every link between nodes that starts or ends at one of these.
-    fn links_of(&self, targets: &[NodeId]) -> BTreeSet<Link> {
-        let pairs = self.nodes.iter().flat_map(|a| self.nodes.iter().map(move |b| (*a, *b)));
-        let meant = pairs.filter(|(a, b)| a != b && (targets.contains(a) || targets.contains(b)));
-        meant.map(|(a, b)| (Endpoint::Node(a), Endpoint::Node(b))).collect()
-    }
+/// Both directions of every link from a target to a peer. A node may be among both.
+fn links_between(targets: &[NodeId], peers: &[NodeId]) -> BTreeSet<Link> {
+    let pairs = targets.iter().flat_map(|a| peers.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
+    pairs.filter(|(a, b)| a != b).map(|(a, b)| (Endpoint::Node(a), Endpoint::Node(b))).collect()
 }
 
 /// Approximate duration of a role's step that nothing slows down, in microseconds.
@@ -305,6 +327,8 @@ fn link_faults(step: &ScriptStep, verb: Verb) -> LinkFaultRates {
         Verb::Duplicate => LinkFaultRates { duplicate: step.share, ..calm },
         Verb::Corrupt => LinkFaultRates { corrupt: step.share, ..calm },
         Verb::Break => LinkFaultRates { truncate: step.share, ..calm },
+        Verb::Latency => LinkFaultRates { latency: step.round_trip / 2, ..calm },
+        Verb::Throttle => LinkFaultRates { bandwidth: Some(step.bandwidth), ..calm },
         _ => LinkFaultRates { delay: step.by, ..calm },
     }
 }

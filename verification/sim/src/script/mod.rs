@@ -70,6 +70,8 @@ pub struct ScriptStep {
     /// The kinds of fault; one of them is drawn each time.
     pub verbs: Vec<Verb>,
     pub selector: NodeSelector,
+    /// The other ends of the affected links; nothing for all other nodes.
+    pub peers: Option<NodeSelector>,
     /// Duration in microseconds.
     pub length: u64,
     /// Frames affected, per 1,000, for faults of single frames.
@@ -77,6 +79,12 @@ pub struct ScriptStep {
     /// Delay of frames or jump of a clock, in microseconds.
     pub by: u64,
     pub factor: u32,
+    /// For [`Verb::Latency`], in microseconds.
+    pub round_trip: u64,
+    /// For [`Verb::Throttle`], in bytes per second.
+    pub bandwidth: u64,
+    /// For [`Verb::SlowSync`], in microseconds.
+    pub sync_time: u64,
 }
 
 impl ScriptStep {
@@ -110,6 +118,10 @@ pub enum NodeSelector {
     Nodes(Vec<NodeId>),
     All,
     Group(GroupId),
+    Zone {
+        name: String,
+        nodes: Vec<NodeId>,
+    },
     /// The leader of this group, or of any.
     Leader(Option<GroupId>),
     /// A node that does not lead this group, or any node that is not a leader.
@@ -125,6 +137,7 @@ impl fmt::Display for NodeSelector {
             }
             NodeSelector::All => f.write_str("all"),
             NodeSelector::Group(group) => write!(f, "{group}"),
+            NodeSelector::Zone { name, .. } => write!(f, "zone {name}"),
             NodeSelector::Leader(Some(group)) => write!(f, "leader of {group}"),
             NodeSelector::Leader(None) => f.write_str("leader"),
             NodeSelector::Follower(Some(group)) => write!(f, "follower of {group}"),

@@ -21,7 +21,21 @@ fn facts() -> Vec<GroupFact> {
 }
 
 fn step(verb: Verb, selector: NodeSelector) -> ScriptStep {
-    ScriptStep { at: 0, on: None, every: None, verbs: vec![verb], selector, length: 100, share: 10, by: 20, factor: 2 }
+    ScriptStep {
+        at: 0,
+        on: None,
+        every: None,
+        verbs: vec![verb],
+        selector,
+        peers: None,
+        length: 100,
+        share: 10,
+        by: 20,
+        factor: 2,
+        round_trip: 30_000,
+        bandwidth: 2_500_000,
+        sync_time: 2_000,
+    }
 }
 
 fn director(steps: Vec<ScriptStep>) -> Director {
@@ -146,6 +160,28 @@ fn a_fault_is_described_with_its_figures() {
     let all = ScriptStep { by: 1_500, ..step(Verb::Delay, NodeSelector::All) };
     let expected = ["n2 drops 5 % of its messages", "all nodes delay their messages by about 1.5 ms"];
     assert_eq!(due(&mut director(vec![one, all]), 0, 1, 0), expected);
+}
+
+#[test]
+fn a_step_with_peers_affects_only_the_links_to_them() {
+    let zone =
+        |name: &str, nodes: [u16; 2]| NodeSelector::Zone { name: name.to_owned(), nodes: nodes.map(NodeId).to_vec() };
+    let between = |verb| ScriptStep { peers: Some(zone("b", [2, 5])), ..step(verb, zone("a", [1, 4])) };
+    let mut steps = [Verb::Latency, Verb::Partition, Verb::Throttle, Verb::Lose].map(between).to_vec();
+    steps.push(step(Verb::SlowSync, NodeSelector::All));
+    let view = DirectorView { groups: &facts(), leaders: &BTreeMap::new(), running: &[], paused: &[], committed: 0 };
+    let due = director(steps).due(0, &view);
+    let expected = [
+        "a round trip takes 30 ms between zone a and zone b",
+        "partition zone a from zone b",
+        "limit the bandwidth to 20 Mbit/s between zone a and zone b",
+        "zone a drops 1 % of its messages to and from zone b",
+        "a disk sync takes 2 ms on all nodes",
+    ];
+    assert_eq!(due.iter().map(|step| &step.text).collect::<Vec<_>>(), expected);
+    let [FaultAction::LinkFaults(links, faults, _)] = &due[0].actions[..] else { panic!("{due:?}") };
+    assert_eq!((links.len(), faults.latency), (8, 15_000));
+    assert_eq!(due[1].actions, [FaultAction::Cut(links.clone(), 100)]);
 }
 
 #[test]

@@ -9,6 +9,10 @@ pub enum Verb {
     Duplicate,
     /// All frames are delayed and may overtake each other.
     Delay,
+    /// Links have a steady round trip, and keep the order of frames.
+    Latency,
+    /// Links have a limited bandwidth in each direction.
+    Throttle,
     /// Some frames have a flipped bit.
     Corrupt,
     /// The connection breaks in the middle of some frames.
@@ -41,6 +45,8 @@ pub enum Verb {
     Resume,
     /// Every step takes many times as long.
     Slow,
+    /// Every sync of the disk takes a given time.
+    SlowSync,
     /// The machine loses power: unsynced writes may be lost or torn.
     PowerLoss,
     /// The process is killed, and a bit of its files is flipped before it restarts.
@@ -88,10 +94,12 @@ struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("real processes share the system clock");
 
-const ENTRIES: [Entry; 39] = [
+const ENTRIES: [Entry; 42] = [
     Entry(Verb::Lose, "lose", &[1], None),
     Entry(Verb::Duplicate, "duplicate", &[2], None),
     Entry(Verb::Delay, "delay", &[3], None),
+    Entry(Verb::Latency, "latency", &[28], None),
+    Entry(Verb::Throttle, "throttle", &[29], None),
     Entry(Verb::Corrupt, "corrupt", &[10], None),
     Entry(Verb::Break, "break", &[9], None),
     Entry(Verb::Partition, "partition", &[4], None),
@@ -108,6 +116,7 @@ const ENTRIES: [Entry; 39] = [
     Entry(Verb::Pause, "pause", &[14], None),
     Entry(Verb::Resume, "resume", &[14], None),
     Entry(Verb::Slow, "slow", &[15], None),
+    Entry(Verb::SlowSync, "slow-sync", &[30], None),
     Entry(Verb::PowerLoss, "power-loss", &[19], Some("the writes of a killed process survive in the page cache")),
     Entry(Verb::Flip, "flip", &[21], None),
     Entry(Verb::Rot, "rot", &[21], None),
@@ -170,7 +179,14 @@ impl Verb {
         use Verb::*;
         let is_unreliable = matches!(self, Lose | Duplicate | Delay | Corrupt | Break | Clog | Swizzle);
         let is_cut = matches!(self, Partition | Mute | Deafen | Bridge | CutClients | LoseRequests | LoseAnswers);
-        is_unreliable || is_cut || self == Slow
+        is_unreliable || is_cut || matches!(self, Latency | Throttle | Slow | SlowSync)
+    }
+
+    /// Whether it affects links between nodes whose other ends a step may name.
+    pub fn has_peers(self) -> bool {
+        use Verb::*;
+        let is_unreliable = matches!(self, Lose | Duplicate | Delay | Corrupt | Break | Clog);
+        is_unreliable || matches!(self, Latency | Throttle | Partition | Mute | Deafen)
     }
 
     /// Whether the step's length applies to it.

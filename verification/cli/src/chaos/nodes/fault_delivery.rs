@@ -1,6 +1,6 @@
-//! Sends each node its frame faults, and retries until it confirms them.
+//! Sends each node the faults that it injects itself, and retries until it confirms them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_client::Client;
@@ -8,6 +8,8 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::FaultsCall;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use tokio::task::JoinSet;
+
+use crate::chaos::effects::FaultEvidence;
 
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -21,7 +23,8 @@ pub(super) struct FaultDelivery {
     /// The number of the request whose confirmation is awaited.
     awaited: BTreeMap<NodeId, u64>,
     last_request: u64,
-    pub(super) has_confirmed_link_fault: bool,
+    /// The kinds of faults that any node has ever confirmed.
+    pub(super) effects: BTreeSet<FaultEvidence>,
 }
 
 struct EndedRequest {
@@ -40,7 +43,7 @@ impl FaultDelivery {
             requests: JoinSet::new(),
             awaited: BTreeMap::new(),
             last_request: 0,
-            has_confirmed_link_fault: false,
+            effects: BTreeSet::new(),
         }
     }
 
@@ -73,9 +76,11 @@ impl FaultDelivery {
     pub(super) fn collect_confirmations(&mut self) -> Vec<NodeId> {
         let mut disarmed = Vec::new();
         while let Some(Ok(EndedRequest { node, number, confirmed })) = self.requests.try_join_next() {
-            self.has_confirmed_link_fault |= confirmed
-                .as_ref()
-                .is_some_and(|call| !call.links.is_empty() || call.requests_lost || call.answers_lost);
+            if let Some(call) = &confirmed {
+                let has_link_fault = !call.links.is_empty() || call.requests_lost || call.answers_lost;
+                self.effects.extend(has_link_fault.then_some(FaultEvidence::LinksFaulty));
+                self.effects.extend((call.sync_time.0 > 0).then_some(FaultEvidence::SyncsSlow));
+            }
             if self.awaited.get(&node) != Some(&number) {
                 continue; // The response is from a process that has ended since.
             }

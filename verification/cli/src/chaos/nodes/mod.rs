@@ -1,5 +1,5 @@
 //! Executes a script's actions on real processes: kills and pauses them by signals, damages their
-//! files, and makes the nodes themselves drop, delay and damage frames.
+//! files, and makes the nodes themselves drop, delay and damage frames, and prolong their syncs.
 //!
 //! [`Nodes::tick`] is called repeatedly: it ends expired faults, notices which nodes have ended or are paused, and
 //! repairs disks as an operator would (`monitor`).
@@ -22,6 +22,7 @@ use drachma_protocol::message::operator::{
     LeaderHandoverCall, LeaderHandoverResult, MoveCall, NoArguments, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Span;
 use drachma_sim::faults::{DiskDamage, FaultAction, TrapPoint};
 use drachma_sim::network::Link;
 use drachma_sim::script::{FOREVER, USUAL_STEP};
@@ -30,7 +31,7 @@ use tokio::task::JoinSet;
 use bit_rot::BitRot;
 use failpoint::ArmedFailpoint;
 use fault_delivery::FaultDelivery;
-use rules::{LinkFault, Rule};
+use rules::{LinkFault, Rule, RuleFault};
 
 use super::effects::FaultEvidence;
 use super::leaders::Leaders;
@@ -168,9 +169,7 @@ impl Nodes {
     /// The effects of all faults so far. Waits for the responses to open orders.
     pub(super) async fn effects(&mut self) -> BTreeSet<FaultEvidence> {
         self.effects.extend(std::mem::take(&mut self.orders).join_all().await.into_iter().flatten());
-        if self.delivery.has_confirmed_link_fault {
-            self.effects.insert(FaultEvidence::LinksFaulty);
-        }
+        self.effects.extend(&self.delivery.effects);
         self.effects.extend(&self.topology.effects);
         self.effects.clone()
     }
@@ -181,9 +180,12 @@ impl Nodes {
     /// If a system call fails.
     pub(super) fn inject(&mut self, action: FaultAction) -> Result<(), Failure> {
         match action {
-            FaultAction::Cut(links, length) => self.add_rule(links, LinkFault::Cut, length),
+            FaultAction::Cut(links, length) => self.add_rule(RuleFault::Links(links, LinkFault::Cut), length),
             FaultAction::LinkFaults(links, faults, length) => {
-                self.add_rule(links, LinkFault::Unreliable(faults), length)
+                self.add_rule(RuleFault::Links(links, LinkFault::Unreliable(faults)), length)
+            }
+            FaultAction::SlowSyncs { node, time, length } => {
+                self.add_rule(RuleFault::SlowSyncs(node, Span(time)), length)
             }
             FaultAction::Clog(clogs) => {
                 let mut by_length: BTreeMap<u64, BTreeSet<Link>> = BTreeMap::new();
@@ -191,7 +193,7 @@ impl Nodes {
                     by_length.entry(length).or_default().insert(link);
                 }
                 for (length, links) in by_length {
-                    self.add_rule(links, LinkFault::Held, length);
+                    self.add_rule(RuleFault::Links(links, LinkFault::Held), length);
                 }
             }
             FaultAction::Swizzle(stops) => {
@@ -247,9 +249,9 @@ impl Nodes {
         }
     }
 
-    fn add_rule(&mut self, links: BTreeSet<Link>, fault: LinkFault, length: u64) {
+    fn add_rule(&mut self, fault: RuleFault, length: u64) {
         self.last_rule += 1;
-        self.rules.push(Rule { number: self.last_rule, links, fault });
+        self.rules.push(Rule { number: self.last_rule, fault });
         self.schedule(length, ScheduledAction::RemoveRule(self.last_rule));
     }
 

@@ -11,7 +11,7 @@ use drachma_protocol::message::faults::FaultsCall;
 use drachma_sim::script::FOREVER;
 use rustix::process::Signal;
 
-use super::rules::LinkFault;
+use super::rules::{LinkFault, RuleFault};
 use super::{FaultEvidence, Nodes, ScheduledAction, disks, rules};
 use drachma::cli::exit::{Exit, Failure};
 
@@ -40,7 +40,7 @@ impl Nodes {
                 ScheduledAction::Clog(node, until) => {
                     let length = until.saturating_duration_since(now);
                     let links = rules::links_of(&self.all(), node);
-                    self.add_rule(links, LinkFault::Held, length.as_micros() as u64);
+                    self.add_rule(RuleFault::Links(links, LinkFault::Held), length.as_micros() as u64);
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Translates link faults into per-node requests.
+//! Translates the faults of links and syncs into per-node requests.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,20 @@ pub(super) enum LinkFault {
     Cut,
     /// Frames are held back and then delivered at once.
     Held,
-    /// Some frames are lost, damaged or delayed.
+    /// Some frames are lost or damaged, or all are slow.
     Unreliable(LinkFaultRates),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Rule {
     pub(super) number: u64,
-    pub(super) links: BTreeSet<Link>,
-    pub(super) fault: LinkFault,
+    pub(super) fault: RuleFault,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum RuleFault {
+    Links(BTreeSet<Link>, LinkFault),
+    SlowSyncs(NodeId, Span),
 }
 
 pub(super) fn links_of(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
@@ -33,9 +38,18 @@ pub(super) fn links_of(nodes: &[NodeId], node: NodeId) -> BTreeSet<Link> {
 pub(super) fn call(rules: &[Rule], node: NodeId) -> FaultsCall {
     let mut call = FaultsCall::default();
     for rule in rules {
-        for (from, to) in &rule.links {
+        let (links, fault) = match &rule.fault {
+            RuleFault::Links(links, fault) => (links, *fault),
+            RuleFault::SlowSyncs(slow, time) => {
+                if *slow == node {
+                    call.sync_time = call.sync_time.max(*time);
+                }
+                continue;
+            }
+        };
+        for (from, to) in links {
             match (from, to) {
-                (Endpoint::Node(from), Endpoint::Node(to)) if *from == node => add(&mut call.links, *to, rule.fault),
+                (Endpoint::Node(from), Endpoint::Node(to)) if *from == node => add(&mut call.links, *to, fault),
                 (Endpoint::Node(from), Endpoint::Client(_)) if *from == node => call.answers_lost = true,
                 (Endpoint::Client(_), Endpoint::Node(to)) if *to == node => call.requests_lost = true,
                 _ => {}
@@ -56,6 +70,9 @@ fn add(links: &mut Vec<LinkFaults>, to: NodeId, fault: LinkFault) {
         LinkFault::Held => link.held = true,
         LinkFault::Unreliable(faults) => {
             link.delay = Span(link.delay.0.max(faults.delay));
+            link.latency = link.latency.max(Span(faults.latency));
+            let earlier = Some(link.bandwidth).filter(|bandwidth| *bandwidth > 0);
+            link.bandwidth = earlier.into_iter().chain(faults.bandwidth).min().unwrap_or(0);
             link.lost = link.lost.max(faults.loss);
             link.doubled = link.doubled.max(faults.duplicate);
             link.corrupted = link.corrupted.max(faults.corrupt);
@@ -79,9 +96,9 @@ mod tests {
         let links = BTreeSet::from([link(1, 2), link(2, 1)]);
         let client = (Endpoint::Client(3), Endpoint::Node(NodeId(1)));
         let rules = [
-            Rule { number: 1, links: links.clone(), fault: unreliable(10, 500) },
-            Rule { number: 2, links, fault: unreliable(40, 0) },
-            Rule { number: 3, links: BTreeSet::from([link(3, 1), client]), fault: LinkFault::Cut },
+            Rule { number: 1, fault: RuleFault::Links(links.clone(), unreliable(10, 500)) },
+            Rule { number: 2, fault: RuleFault::Links(links, unreliable(40, 0)) },
+            Rule { number: 3, fault: RuleFault::Links(BTreeSet::from([link(3, 1), client]), LinkFault::Cut) },
         ];
         let to_second = LinkFaults { to: NodeId(2), lost: 40, delay: Span(500), ..LinkFaults::default() };
         let first = FaultsCall { links: vec![to_second], requests_lost: true, ..FaultsCall::default() };
@@ -89,6 +106,20 @@ mod tests {
         let to_first = LinkFaults { to: NodeId(1), cut: true, ..LinkFaults::default() };
         assert_eq!(call(&rules, NodeId(3)), FaultsCall { links: vec![to_first], ..FaultsCall::default() });
         assert_eq!(call(&rules, NodeId(4)), FaultsCall::default());
+    }
+
+    #[test]
+    fn the_longest_times_and_the_lowest_bandwidth_apply() {
+        let slow = |latency, bandwidth| {
+            let faults = LinkFaultRates { latency, bandwidth, ..LinkFaultRates::default() };
+            RuleFault::Links(BTreeSet::from([link(1, 2)]), LinkFault::Unreliable(faults))
+        };
+        let syncs = |node, time| RuleFault::SlowSyncs(NodeId(node), Span(time));
+        let faults = [slow(0, Some(100)), slow(70, None), slow(15, Some(900)), syncs(1, 8), syncs(1, 2), syncs(2, 50)];
+        let rules = faults.map(|fault| Rule { number: 1, fault });
+        let to_second = LinkFaults { to: NodeId(2), latency: Span(70), bandwidth: 100, ..LinkFaults::default() };
+        let expected = FaultsCall { links: vec![to_second], sync_time: Span(8), ..FaultsCall::default() };
+        assert_eq!(call(&rules, NodeId(1)), expected);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::coverage::CoverageKind;
 use crate::disk::Crash;
 use crate::draw::shuffle;
 use crate::faults::{DiskDamage, FaultAction, Injector, InjectorView, TrapPoint};
-use crate::node::Node;
+use crate::node::{Node, SlowSyncs};
 use crate::trace_event::{FaultStage, TraceEvent};
 use damage::RESTART_DELAY;
 
@@ -96,6 +96,12 @@ fn inject(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime, a
             let Some(node) = cluster.nodes.index_of(node) else { return };
             cluster.nodes[node].step_duration = step;
             ctx.schedule_in(duration, Event::EndSlowdown { node, slow: step });
+        }
+        FaultAction::SlowSyncs { node, time, length } => {
+            let Some(node) = cluster.nodes.index_of(node) else { return };
+            let slow_syncs = &mut cluster.nodes[node].slow_syncs;
+            slow_syncs.retain(|fault| fault.until > ctx.now);
+            slow_syncs.push(SlowSyncs { time, until: ctx.now + length });
         }
         FaultAction::Blackout(crash, downtimes) => {
             for (node, duration) in downtimes {

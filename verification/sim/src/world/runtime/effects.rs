@@ -253,7 +253,10 @@ impl Runtime {
         let slowness = if !ctx.healed && permille(&mut ctx.rng, options.slow) { 100 } else { 1 };
         // A slow node's disk is slow, too. But a sync in progress at the healing must still end within the bound.
         let slowness = slowness.max(1 + cluster.nodes[node].step_duration / 20).min(100);
-        let at = ctx.now + 1 + cluster.nodes[node].sync_time + exponential(&mut ctx.rng, options.mean_sync * slowness);
+        let host = &cluster.nodes[node];
+        let faults = host.slow_syncs.iter().filter(|fault| !ctx.healed && fault.until > ctx.now);
+        let steady_time = faults.map(|fault| fault.time).fold(host.sync_time, u64::max);
+        let at = ctx.now + 1 + steady_time + exponential(&mut ctx.rng, options.mean_sync * slowness);
         let boot = cluster.nodes[node].boot;
         ctx.schedule_at(at, Event::Synced { node, boot });
     }
