@@ -160,6 +160,14 @@ impl Cluster {
         Cluster::launch(configuration, data, Access::Binary(tls), embedded_options()).await
     }
 
+    /// Like `of`, with TLS and HTTP.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub(crate) async fn serving_http(configuration: &str) -> Result<Cluster, Failure> {
+        Cluster::launch(configuration, None, Access::Http, embedded_options()).await
+    }
+
     /// Starts a cluster that serves HTTP, and so has TLS. It has as many named accounts as raw ones.
     ///
     /// # Errors
@@ -269,7 +277,11 @@ impl Cluster {
         self.local.as_ref().is_some_and(|local| is_on_tmpfs(local.data()))
     }
 
-    fn local(&mut self) -> Result<&mut LocalCluster, Failure> {
+    /// The processes of a cluster that the load generator has started.
+    ///
+    /// # Errors
+    /// If it is another cluster.
+    pub(crate) fn local(&mut self) -> Result<&mut LocalCluster, Failure> {
         self.local.as_mut().ok_or_else(|| Failure::usage("only a benchmark's own cluster can be changed"))
     }
 

@@ -34,7 +34,7 @@ use drachma::cli::output::Format;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::LocalSet;
 
-use experiments::{costly, objects, replication, scale, stream, upgrade};
+use experiments::{costly, networks, objects, replication, scale, stream, upgrade};
 use options::{Cli, Command};
 
 // The same allocator as in the nodes.
@@ -65,6 +65,7 @@ fn main() -> ExitCode {
     let outcome = fail_on_panic(|| match cli.command {
         Command::Run(options) => on_one_thread(run::main(&options)),
         Command::Replication(options) => on_one_thread(replication::measure(&options)),
+        Command::Networks(options) => on_one_thread(networks::measure(&options)),
         Command::Fill(options) => on_one_thread(fill::send(&options)),
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Upgrade(options) => on_one_thread(upgrade::measure(&options)),

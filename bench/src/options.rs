@@ -42,6 +42,8 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Measure what batching and pipelined accepts each gain, without delay and across a network
     Replication(experiments::replication::ReplicationOptions),
+    /// Measure the latency of payments at each node, and failover, in three zones and in three regions
+    Networks(experiments::networks::NetworksOptions),
     /// Measure how throughput grows with the groups, with each node limited to a share of a core
     Scale(experiments::scale::ScaleOptions),
     /// Send a numbered series of raw transfers to a running cluster, or repeat a sample of it

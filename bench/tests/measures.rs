@@ -439,6 +439,19 @@ fn the_replication_experiment_measures_all_eight_configurations_and_its_switch_w
 }
 
 #[test]
+fn a_payment_at_a_distant_node_takes_the_round_trips_to_the_leader_and_to_a_majority() {
+    let output = experiment("networks --duration 500ms --rounds 1");
+    let median = |node: &str| -> f64 {
+        let rows = output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let row = rows.into_iter().find(|row| row.starts_with(&["regions", node])).expect(&output);
+        row[4].replace(',', "").parse().unwrap()
+    };
+    // These hold whichever node leads, because a busy machine may cause an election.
+    assert!(median("n1") >= 30.0 && median("n3") >= 120.0, "{output}");
+    assert!(output.contains("audit: clean"), "{output}");
+}
+
+#[test]
 fn backups_and_a_restore_are_measured() {
     let output = experiment(
         "stream --groups 2 --replicas 1 --shards 256 --accounts 100 --transfers 5000 --clients 4 --rate 200 \

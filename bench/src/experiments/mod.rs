@@ -3,6 +3,7 @@
 //! They share the clients of [`transfers`] and [`payer`], and the formatting of [`spread`].
 
 pub(crate) mod costly;
+pub(crate) mod networks;
 pub(crate) mod objects;
 pub(crate) mod payer;
 pub(crate) mod replication;
