@@ -225,6 +225,11 @@ impl Network {
         self.links.entry(link).or_default().bandwidth = bandwidth;
     }
 
+    /// Lets no frame overtake another from now on.
+    pub fn keep_order(&mut self) {
+        self.options.in_order = true;
+    }
+
     /// The steady delay of one direction, in microseconds.
     pub fn delay(&self, link: Link) -> u64 {
         self.links.get(&link).map_or(0, LinkState::steady_delay)

@@ -40,6 +40,10 @@ pub(crate) fn heal_network(ctx: &mut Context<'_>, cluster: &mut Cluster, upgrade
     let cut = draw_lasting_faults(ctx, cluster, &voters);
     cluster.voters_at_healing = voters;
     cluster.transport.network.heal(ctx.now, &cut);
+    if ctx.swarm.slowness.is_slow() {
+        // A gap in a window looks like a loss, and would excuse the resends that these runs count.
+        cluster.transport.network.keep_order();
+    }
     // A receiver may still wait for the rest of a frame that was damaged before the healing.
     ctx.grace = if cluster.transport.network.is_in_mid_frame() { FRAME_TIMEOUT } else { 0 };
 }

@@ -100,7 +100,7 @@ impl SteadyChecks {
             return self.on_leader(ctx, from, heartbeat.ballot);
         }
         let Some((kind, units)) = data_of(message) else { return };
-        // A network that was healed still reorders messages, and the leader resends what follows a gap.
+        // A leader resends all entries after one that was lost before the healing.
         if kind == StreamKind::Accepts && !ctx.swarm.is_calm {
             return;
         }
