@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use drachma_actors::role::Message;
-use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Call;
 use drachma_protocol::message::moves::{MoveMessage, StreamId};
@@ -27,7 +27,7 @@ const FIRST_RETRY: u64 = 100_000;
 #[derive(Default)]
 pub(crate) struct SteadyChecks {
     leaders: BTreeMap<GroupId, Leaders>,
-    streams: BTreeMap<(NodeId, GroupId, StreamKind), Stream>,
+    streams: BTreeMap<StreamName, Stream>,
 }
 
 #[derive(Default)]
@@ -46,6 +46,15 @@ enum StreamKind {
     Move,
 }
 
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct StreamName {
+    receiver: NodeId,
+    group: GroupId,
+    /// A node may delete its replica, and later get a new one.
+    incarnation: Option<Incarnation>,
+    kind: StreamKind,
+}
+
 /// Names some data that a replica needs only once.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Unit {
@@ -60,6 +69,7 @@ enum Unit {
 #[derive(Default)]
 struct Stream {
     units: BTreeSet<Unit>,
+    senders: BTreeSet<NodeId>,
     new_bytes: u64,
     repeated_bytes: u64,
     largest_message: u64,
@@ -72,7 +82,7 @@ fn is_steady(ctx: &Context<'_>) -> bool {
 impl SteadyChecks {
     /// A node that starts may have lost data, and may have led.
     pub(crate) fn on_start(&mut self, node: NodeId) {
-        self.streams.retain(|(receiver, ..), _| *receiver != node);
+        self.streams.retain(|name, _| name.receiver != node);
         for leaders in self.leaders.values_mut() {
             leaders.unexplained.clear();
         }
@@ -104,13 +114,16 @@ impl SteadyChecks {
         if kind == StreamKind::Accepts && !ctx.swarm.is_calm {
             return;
         }
+        let incarnation =
+            cluster.nodes.index_of(to.node).and_then(|node| cluster.nodes[node].disk.incarnation(to.group));
+        let name = StreamName { receiver: to.node, group: to.group, incarnation, kind };
         // The healing may leave nodes down and links cut, and a damaged frame may still block a link.
         if !cluster.reaches(from.node, to.node) || cluster.transport.network.is_in_mid_frame() {
-            self.streams.remove(&(to.node, to.group, kind));
+            self.streams.remove(&name);
             return;
         }
-        let stream = self.streams.entry((to.node, to.group, kind)).or_default();
-        stream.add(&units);
+        let stream = self.streams.entry(name).or_default();
+        stream.add(from.node, &units);
         let limit = stream.limit(ctx.swarm.slowness.commit_time());
         if stream.repeated_bytes > limit {
             let text = format!(
@@ -136,11 +149,16 @@ impl SteadyChecks {
 }
 
 impl Stream {
-    fn add(&mut self, units: &[(Unit, usize)]) {
+    /// A new replica asks all its peers at once, so the first message of each sender repeats nothing.
+    fn add(&mut self, sender: NodeId, units: &[(Unit, usize)]) {
+        let is_first = self.senders.insert(sender);
         let mut size = 0;
         for &(unit, bytes) in units {
-            let total = if self.units.insert(unit) { &mut self.new_bytes } else { &mut self.repeated_bytes };
-            *total += bytes as u64;
+            if self.units.insert(unit) {
+                self.new_bytes += bytes as u64;
+            } else if !is_first {
+                self.repeated_bytes += bytes as u64;
+            }
             size += bytes as u64;
         }
         self.largest_message = self.largest_message.max(size);
@@ -192,7 +210,7 @@ mod tests {
         let is_allowed = |copies| {
             let mut stream = Stream::default();
             for _ in 0..copies {
-                stream.add(&[(Unit::Chosen(Slot(1)), 500), (Unit::Chosen(Slot(2)), 300)]);
+                stream.add(NodeId(1), &[(Unit::Chosen(Slot(1)), 500), (Unit::Chosen(Slot(2)), 300)]);
             }
             stream.repeated_bytes <= stream.limit(1_000_000)
         };
