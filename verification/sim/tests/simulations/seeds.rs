@@ -154,7 +154,7 @@ fn a_slow_cluster_keeps_its_leaders_and_commits_across_groups() {
     let has_two_groups = |plan: &Plan| plan.draw().0.shape.groups.len() == 2;
     let slowest_region_preferred = "round-trip=300000,sync=100000,regions=1,zones=3,leader-zone=2";
     for slowness in ["round-trip=1000000,bandwidth=2000", "sync=1000000", slowest_region_preferred] {
-        let with: Overrides = format!("{calm},{slowness},safety=60s").parse().expect("it is allowed");
+        let with: Overrides = format!("{calm},{slowness},safety=40s").parse().expect("it is allowed");
         let plan = (0..).map(|seed| Plan { seed, with: with.clone() }).find(has_two_groups).expect("most seeds do");
         let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
         assert!(outcome.verdict.has_passed(), "{plan}: {}", outcome.verdict);
