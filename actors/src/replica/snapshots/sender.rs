@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use drachma_ledger::collections::table::PARTS;
-use drachma_ledger::snapshot::file::next_offset;
+use drachma_ledger::snapshot::file::{HEADER_BYTES, next_offset};
 use drachma_protocol::ids::{NodeId, Slot};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::paxos::{FetchSnapshot, SnapshotPiece};
@@ -72,9 +72,11 @@ impl SnapshotSender {
 
     /// Pins the snapshot for a request, up to a limit on attempts: a replica that cannot use it keeps starting over. A
     /// single attempt may take any time.
-    fn on_request(&mut self, node: NodeId, offset: u64, now: Time) {
+    fn on_request(&mut self, node: NodeId, fetch: &FetchSnapshot, now: Time) {
+        // A request for no bytes only renews the pin.
+        let begins_attempt = fetch.offset == HEADER_BYTES && fetch.bytes > 0;
         let attempts = self.attempts.entry(node).or_default();
-        *attempts = attempts.saturating_add(u8::from(offset == 0));
+        *attempts = attempts.saturating_add(u8::from(begins_attempt));
         if *attempts <= PIN_LIMIT {
             self.asked = Some(now);
         }
@@ -133,7 +135,7 @@ impl SnapshotSender {
             cx.effects.trace(Event::SnapshotGone, || format!("{} for {node}", fetch.slot));
             return;
         }
-        self.on_request(node, fetch.offset, cx.common.now);
+        self.on_request(node, fetch, cx.common.now);
         if fetch.bytes > 0 && self.reads.len() < READ_LIMIT && !self.is_reading_for(node) {
             self.reads.push_back(PieceRead {
                 node,
@@ -199,14 +201,18 @@ mod tests {
             }
             held
         };
+        let fetch = |offset, bytes| FetchSnapshot { slot: Slot(1), offset, version: 1, bytes };
         let start_over = |sender: &mut SnapshotSender, now: Time| {
-            sender.on_request(NodeId(1), 0, now);
-            sender.on_request(NodeId(1), 64, now);
+            sender.on_request(NodeId(1), &fetch(HEADER_BYTES, MAX_BYTES), now);
+            sender.on_request(NodeId(1), &fetch(1000, MAX_BYTES), now);
         };
         for _ in 0..2 {
             assert_eq!(holds(&mut sender, &SnapshotSender::on_offer), u32::from(PIN_LIMIT));
             assert_eq!(holds(&mut sender, &start_over), u32::from(PIN_LIMIT));
-            let continue_fetch = |sender: &mut SnapshotSender, now: Time| sender.on_request(NodeId(2), 64, now);
+            let continue_fetch = |sender: &mut SnapshotSender, now: Time| {
+                sender.on_request(NodeId(2), &fetch(HEADER_BYTES, 0), now);
+                sender.on_request(NodeId(2), &fetch(1000, MAX_BYTES), now);
+            };
             assert_eq!(holds(&mut sender, &continue_fetch), 300, "one long attempt");
             sender.on_replaced();
         }
