@@ -61,7 +61,8 @@ use host::GroupHost;
 use listeners::Listeners;
 pub use listeners::{HttpApiFactory, OutageFlags, TokenAuthenticator};
 
-/// Maximum time for handing over this node's leaderships when it stops.
+/// Maximum time for handing over this node's leaderships when it stops. Each leader gives up sooner if its group is
+/// fast, and a slower group holds an election.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time for notifying clients that the node stops.
@@ -251,7 +252,7 @@ pub(crate) fn serve(
         // In a separate task, because the main future is polled whenever anything happens.
         let ended = actix_rt::spawn(until_end(config.node, node.server.identity.view.clone(), stop)).await;
         tracing::info!(node = %config.node, "stops");
-        node.hand_over_leaderships(handover_timeout(config)).await;
+        node.hand_over_leaderships().await;
         arbiters.extend(node.stop().await);
         ended.unwrap_or(Ok(()))
     });
@@ -385,10 +386,10 @@ async fn assemble(
 
 impl Node {
     // Hands this node's leaderships over, so that clients need not wait for elections.
-    async fn hand_over_leaderships(&self, timeout: Duration) {
+    async fn hand_over_leaderships(&self) {
         let (done, handed_over) = oneshot::channel();
         self.gateway.do_send(PrepareShutdown(done));
-        if tokio::time::timeout(timeout, handed_over).await.is_err() {
+        if tokio::time::timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
             tracing::warn!("not all leaderships were handed over before the shutdown");
         }
     }
@@ -454,11 +455,6 @@ pub(crate) fn bind(
     let failed = move |error| NodeError::Serve { what, address: address.to_owned(), error };
     let socket = listener::bind(address).map_err(failed)?;
     Ok(move || socket.listen(backlog).map_err(failed))
-}
-
-// Each of the two steps of a handover takes at most an election timeout.
-fn handover_timeout(config: &NodeConfig) -> Duration {
-    (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(HANDOVER_TIMEOUT)
 }
 
 /// Ends the process after a panic on any thread. Otherwise, after a role panicked, the process would still answer
