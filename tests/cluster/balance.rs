@@ -114,7 +114,7 @@ fn leaders_follow_the_preferred_zone_and_status_shows_their_round_trips() {
     cluster
         .await_output("status --output json", |output| output.contains("round_trip_ms") && output.contains("sync_ms"));
 
-    let preferred = drachma_protocol::ids::NodeId(3);
+    let preferred = NodeId(3);
     cluster.local.stop(&[preferred]).unwrap();
     cluster.start_node(preferred);
     await_leaders(&cluster, "n3");

@@ -96,6 +96,7 @@ fn shape(cluster: &TestCluster) -> ClusterShape {
     ClusterShape {
         has_placement: false,
         zones: 0,
+        leader_zone: None,
         witnesses: 0,
         spares: Vec::new(),
         groups: settings.groups().iter().map(|group| (group.id, group.nodes.clone())).collect(),
