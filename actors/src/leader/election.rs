@@ -122,7 +122,14 @@ impl Common {
     /// When to suspect the leader if no further heartbeat arrives.
     pub(super) fn election_deadline(&mut self) -> Time {
         let spread = self.rng.below(FailureDetector::SPREAD);
-        self.failure_detector.election_deadline(self.me(), self.now, spread)
+        self.failure_detector.election_deadline(self.me(), self.round_trip_to_successors(), self.now, spread)
+    }
+
+    /// The longest round trip to another follower. It is limited, so that one stalled probe cannot delay a failover for
+    /// long.
+    fn round_trip_to_successors(&self) -> Span {
+        let longest = self.round_trips.longest_except(self.leader.map(|leader| leader.node), self.now);
+        longest.min(Span(4 * self.config.leader_timeout.0))
     }
 
     /// Whether this role, which does not lead, has no leader that it trusts.
@@ -167,7 +174,7 @@ impl Context<'_> {
         if common.leader.is_none_or(|leader| leader.node != node) {
             return PhaseChange::Stay;
         }
-        let delay = common.failure_detector.delay_after_disconnect(common.me());
+        let delay = common.failure_detector.delay_after_disconnect(common.me(), common.round_trip_to_successors());
         self.effects.trace(Event::Suspect, || format!("the connection to {node} broke"));
         PhaseChange::Follow { until: until.min(common.now + delay), notify: false }
     }

@@ -13,7 +13,8 @@ use crate::role::Backlog;
 /// The longest silence that a backlog excuses, so that a trickle cannot keep a useless leader in office. The largest
 /// entry takes 34 s to reach two followers through one link of 2 Mbit/s.
 const MAX_EXCUSED_SILENCE: Span = Span::from_millis(40_000);
-/// How long each replica in the succession waits for the previous one.
+/// How long each replica in the succession waits for the previous one, in addition to the round trip between them.
+/// Without that, it would campaign before the other's `Prepare` arrives, and win with a higher ballot.
 const SUCCESSION_STEP: Span = Span::from_millis(60);
 
 /// Whether a node's next message may be waiting behind `backlog`. The last one arrived at `last_heard`, and the next
@@ -104,9 +105,9 @@ impl FailureDetector {
     }
 
     /// When the replica `me` suspects the leader if no heartbeat arrives: later for each position in the succession.
-    /// `spread` is a random number below [`FailureDetector::SPREAD`].
-    pub(super) fn election_deadline(&self, me: Option<ReplicaId>, now: Time, spread: u64) -> Time {
-        let stagger = Span(SUCCESSION_STEP.0 * self.rank(me));
+    /// `round_trip` is that to the other successors, and `spread` a random number below [`FailureDetector::SPREAD`].
+    pub(super) fn election_deadline(&self, me: Option<ReplicaId>, round_trip: Span, now: Time, spread: u64) -> Time {
+        let stagger = Span((SUCCESSION_STEP.0 + round_trip.0) * self.rank(me));
         self.last_sign_of_life.max(now) + self.timeout() + stagger + Span(spread)
     }
 
@@ -114,8 +115,8 @@ impl FailureDetector {
     pub(super) const SPREAD: u64 = SUCCESSION_STEP.0 / 2;
 
     /// How long the replica `me` waits for its predecessors after the connection to the leader broke.
-    pub(super) fn delay_after_disconnect(&self, me: Option<ReplicaId>) -> Span {
-        Span(SUCCESSION_STEP.0 / 3 * self.rank(me))
+    pub(super) fn delay_after_disconnect(&self, me: Option<ReplicaId>, round_trip: Span) -> Span {
+        Span((SUCCESSION_STEP.0 / 3 + round_trip.0) * self.rank(me))
     }
 
     /// The duration of a suspicious silence: at least the configured time, at most four times that.

@@ -143,6 +143,12 @@ impl RoundTrips {
         self.links.iter().filter_map(|(node, link)| Some((*node, link.average.mean()?)))
     }
 
+    /// The longest of the latest round trips to the peers other than `leader`.
+    pub(super) fn longest_except(&self, leader: Option<NodeId>, now: Time) -> Span {
+        let others = self.links.iter().filter(|(node, _)| Some(**node) != leader);
+        others.filter_map(|(_, link)| Some(link.recent_reply(now)?.took)).max().unwrap_or_default()
+    }
+
     pub(super) fn is_slow(&self, node: NodeId) -> bool {
         self.links.get(&node).is_some_and(Link::is_slow)
     }

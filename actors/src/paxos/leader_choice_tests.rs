@@ -104,6 +104,15 @@ fn the_leader_goes_to_the_preferred_zone_and_returns_after_a_restart() {
 }
 
 #[test]
+fn the_succession_holds_over_long_links() {
+    for failure in [&["crash n1", "link n1 down"][..], &["crash n1"]] {
+        let mut cluster = Cluster::new([150; 3], "ab");
+        cluster.run(failure);
+        assert_eq!(cluster.leaders(2), [2]);
+    }
+}
+
+#[test]
 fn a_preferred_voter_is_the_first_in_the_succession() {
     for handover in [&["crash n1", "link n1 down"][..], &["move n1"]] {
         let mut cluster = Cluster::new(ZONES, "ac");
