@@ -76,6 +76,30 @@ impl DelayEstimate {
     }
 }
 
+/// How to widen a small window for a long delay: by further places, each of which is used only after a pause.
+///
+/// A small window makes requests share a message, which saves processor time. But when a round trip is long, it fills
+/// within a moment, and the requests that follow wait for the rest of the round trip. A larger window alone would fill
+/// just as early under more load. With pauses, a delay of 120 ms lets one message leave every 5 ms.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Pace {
+    /// At most 24, so a request waits for at most that fraction of the delay.
+    pub places: usize,
+    /// At least 5 ms, because a shorter wait is not worth a further message.
+    pub pause: Span,
+}
+
+impl Pace {
+    const MIN_PAUSE: Span = Span::from_millis(5);
+    const MAX_PLACES: u64 = 24;
+
+    /// The pace for answers that take this long; `None` if they are so quick that the window needs no further place.
+    pub fn of(delay: Span) -> Option<Pace> {
+        let places = (delay.0 / Pace::MIN_PAUSE.0).min(Pace::MAX_PLACES);
+        Some(Pace { places: places as usize, pause: Span(delay.0.checked_div(places)?) })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,7 @@
 //! For a node, a command costs several times as much as a transfer in it. So while several commands of this kind are in
 //! progress for a group, further transfers are collected, and sent as one command when a response arrives, or when
 //! they are as many as those in progress. There is no timer: a few callers never wait for others, and more callers lead
-//! to larger commands.
+//! to larger commands. If even the quickest commands take long, further ones are sent at an even [`Pace`].
 //!
 //! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The
 //! command is sent once; transfers that end without an outcome continue separately. Requests across groups are
@@ -11,11 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use drachma_protocol::delay::Pace;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{Transaction, TransferResult};
+use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::Encode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -33,6 +36,9 @@ use crate::{Inner, Status};
 const MAX_COMMANDS_IN_FLIGHT: usize = 4;
 /// The number of collected requests that is worth a command, however many are in progress.
 const WORTHWHILE_BATCH: usize = 64;
+/// A lane's latency is the shortest of the current period of this length, and of the one before. An average would grow
+/// with the load, when commands should become larger, not more.
+const LATENCY_PERIOD: Duration = Duration::from_secs(300);
 
 /// The numbers of commands and requests that are in flight in a lane.
 #[derive(Clone, Copy, Default)]
@@ -47,6 +53,39 @@ impl LaneLoad {
     fn admits(self, collected: usize) -> bool {
         self.commands < MAX_COMMANDS_IN_FLIGHT
             && (self.requests < MAX_COMMANDS_IN_FLIGHT || collected >= self.requests.min(WORTHWHILE_BATCH))
+    }
+}
+
+/// How long the commands of a lane take without a queue, and when the last one was sent.
+#[derive(Clone, Copy)]
+struct LaneTiming {
+    // The shortest latency of the current period, and of the one before.
+    shortest: [Option<Duration>; 2],
+    period_start: Instant,
+    last_sent: Instant,
+}
+
+impl LaneTiming {
+    fn new(now: Instant) -> LaneTiming {
+        LaneTiming { shortest: [None; 2], period_start: now, last_sent: now }
+    }
+
+    fn record(&mut self, sent: Instant, now: Instant) {
+        let took = now - sent;
+        let [current, previous] = &mut self.shortest;
+        if now - self.period_start >= LATENCY_PERIOD {
+            *previous = current.take();
+            self.period_start = now;
+        }
+        *current = Some(current.map_or(took, |current| current.min(took)));
+    }
+
+    /// Whether a further command is due, with this number in flight.
+    fn admits(&self, commands: usize, now: impl FnOnce() -> Instant) -> bool {
+        let shortest = self.shortest.into_iter().flatten().min().unwrap_or_default();
+        Pace::of(Span(shortest.as_micros() as u64)).is_some_and(|Pace { places, pause }| {
+            commands < MAX_COMMANDS_IN_FLIGHT + places && now() - self.last_sent >= Duration::from_micros(pause.0)
+        })
     }
 }
 
@@ -136,6 +175,7 @@ pub(crate) struct Batcher<T: Batchable>(Mutex<HashMap<Lane, Queue<T>>>);
 
 struct Queue<T: Batchable> {
     in_flight: LaneLoad,
+    timing: LaneTiming,
     waiting: Vec<QueuedRequest<T>>,
 }
 
@@ -200,7 +240,7 @@ impl<T: Batchable> Default for Batcher<T> {
 
 impl<T: Batchable> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { in_flight: LaneLoad::default(), waiting: Vec::new() }
+        Queue { in_flight: LaneLoad::default(), timing: LaneTiming::new(Instant::now()), waiting: Vec::new() }
     }
 }
 
@@ -241,6 +281,9 @@ struct SendPermit<T: Batchable> {
     lane: Lane,
     /// The number of its requests.
     count: usize,
+    sent: Instant,
+    /// Whether a node has executed the command. A refusal says nothing about the time to commit.
+    is_answered: bool,
     requests: Vec<QueuedRequest<T>>,
 }
 
@@ -249,7 +292,8 @@ impl<T: Batchable> SendPermit<T> {
     fn take(inner: &Arc<Inner>, lane: Lane) -> Option<SendPermit<T>> {
         let mut lanes = T::batcher(inner).lanes();
         let queue = lanes.entry(lane).or_default();
-        if !queue.in_flight.admits(queue.waiting.len()) {
+        if !queue.in_flight.admits(queue.waiting.len()) && !queue.timing.admits(queue.in_flight.commands, Instant::now)
+        {
             return None;
         }
         queue.forget_dropped();
@@ -263,7 +307,9 @@ impl<T: Batchable> SendPermit<T> {
         let mut rest = Vec::with_capacity(queue.waiting.len());
         rest.extend(queue.waiting.drain(count..));
         let requests = std::mem::replace(&mut queue.waiting, rest);
-        Some(SendPermit { inner: Arc::clone(inner), lane, count, requests })
+        let sent = Instant::now();
+        queue.timing.last_sent = sent;
+        Some(SendPermit { inner: Arc::clone(inner), lane, count, sent, is_answered: false, requests })
     }
 
     /// Executes the command in its own task, so that it continues if callers are dropped.
@@ -300,6 +346,7 @@ impl<T: Batchable> SendPermit<T> {
         let other_attempts = Arc::new(retries.take_other_attempts());
         let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &attempt {
+            self.is_answered = true;
             late.extend(response.waiting_indexes());
             // Count this attempt as refused for now. `Attempts::reply` decides for each request, from its result,
             // whether the attempt may have had an effect.
@@ -369,9 +416,12 @@ async fn forward_late_results<T: Batchable>(
 
 impl<T: Batchable> Drop for SendPermit<T> {
     fn drop(&mut self) {
-        if let Some(Queue { in_flight, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
+        if let Some(Queue { in_flight, timing, .. }) = T::batcher(&self.inner).lanes().get_mut(&self.lane) {
             in_flight.commands -= 1;
             in_flight.requests -= self.count;
+            if self.is_answered {
+                timing.record(self.sent, Instant::now());
+            }
         }
         if let Some(permit) = SendPermit::<T>::take(&self.inner, self.lane) {
             permit.spawn();
@@ -421,6 +471,23 @@ pub(crate) async fn execute_batched<T: Batchable>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_lane_whose_quickest_commands_are_slow_sends_further_ones() {
+        let start = Instant::now();
+        let after = |millis| start + Duration::from_millis(millis);
+        let mut timing = LaneTiming::new(start);
+        timing.record(start, after(120));
+        assert!(!timing.admits(MAX_COMMANDS_IN_FLIGHT, || after(4)));
+        assert_eq!((0..100).filter(|commands| timing.admits(*commands, || after(5))).count(), 28);
+
+        timing.record(after(120), after(121));
+        for (periods, admits) in [(1, false), (2, true)] {
+            let sent = after(121) + LATENCY_PERIOD * periods;
+            timing.record(sent, sent + Duration::from_millis(120));
+            assert_eq!(timing.admits(MAX_COMMANDS_IN_FLIGHT, || sent), admits);
+        }
+    }
 
     #[test]
     fn the_minimum_batch_grows_with_the_requests_in_flight() {

@@ -1,16 +1,9 @@
 //! Widens a window for slow links and disks, and spreads its further places evenly over a round trip.
 //!
-//! A small window makes requests share an entry or a round of heartbeats, which saves processor time. But when a round
-//! trip is long, it fills within a moment, and the requests that follow wait for the rest of the round trip. A larger
-//! window alone would fill just as early under more load. So each further place is used only after a pause. With a
-//! round trip of 120 ms, for example, an entry leaves every 5 ms. Nothing here affects safety.
+//! [`Pace`] has the reasons. Nothing here affects safety.
 
+use drachma_protocol::delay::Pace;
 use drachma_protocol::time::{Span, Time};
-
-/// The shortest pause. A shorter wait is not worth the messages of a further entry or round.
-const MIN_PAUSE: Span = Span::from_millis(5);
-/// Maximum number of further places. A request then waits for at most this fraction of a round trip.
-const MAX_PLACES: usize = 24;
 
 /// The places of a window beyond its fixed size.
 #[derive(Clone, Debug, Default)]
@@ -20,15 +13,16 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// Whether a further place may be taken now, if so many of them are `taken`.
+    /// Whether a further place may be taken now, if this number of them is `taken`.
     pub(super) fn allows(&self, taken: usize) -> bool {
         taken < self.places && self.paused_until.is_none()
     }
 
     /// Begins a pause, because the fixed window is full after a message has left. Its answer will take about `delay`.
     pub(super) fn on_full(&mut self, delay: Span, now: Time) {
-        self.places = usize::try_from(delay.0 / MIN_PAUSE.0).unwrap_or(usize::MAX).min(MAX_PLACES);
-        self.paused_until = delay.0.checked_div(self.places as u64).map(|pause| now + Span(pause));
+        let pace = Pace::of(delay);
+        self.places = pace.map_or(0, |pace| pace.places);
+        self.paused_until = pace.map(|pace| now + pace.pause);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
