@@ -44,8 +44,9 @@ use tokio_util::codec::Decoder;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::delay_line::DelayLine;
-use super::faults::{FaultInjector, Faults, trigger_failpoint};
+use super::faults::{Faults, trigger_failpoint};
 use super::hello::LocalIdentity;
+use super::injector::FaultInjector;
 use super::probe::{PROBE_INTERVAL, Prober};
 use super::resolver::Resolver;
 use super::writer::Outbox;

@@ -28,6 +28,7 @@ pub(crate) mod faults;
 pub(crate) mod handshake;
 pub(crate) mod handshake_queue;
 pub(crate) mod hello;
+mod injector;
 pub(crate) mod link;
 pub(crate) mod listener;
 pub(crate) mod owner;
