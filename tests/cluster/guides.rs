@@ -15,7 +15,9 @@ use crate::tutorial::{Example, FENCE, ROOT, Terminal, examples};
 const NODES: u16 = 14;
 
 /// Replacements, in order, in the pages' commands and in the sample configuration.
-const STAND_INS: [(&str, &str); 9] = [
+const STAND_INS: [(&str, &str); 10] = [
+    // The sample cluster has no zones.
+    ("leader_zones=a,b", "leader_zones="),
     // The stored backup of 0.4.0 is old.
     ("--into moved --standby", "--into moved --standby --max-age off"),
     ("s3://backups/", ""),

@@ -172,7 +172,7 @@ const MODULE_LAYERS: [(&str, &[&str]); 3] = [
             "rng share",
             "ids",
             "time quorum durable format",
-            "progress",
+            "progress delay",
             "model log",
             "placement",
             "message",

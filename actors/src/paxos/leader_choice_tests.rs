@@ -108,7 +108,8 @@ fn the_succession_holds_over_long_links() {
     for failure in [&["crash n1", "link n1 down"][..], &["crash n1"]] {
         let mut cluster = Cluster::new([150; 3], "ab");
         cluster.run(failure);
-        assert_eq!(cluster.leaders(2), [2]);
+        cluster.run(&["run 2000"]);
+        assert_eq!(cluster.leader(), Some(NodeId(2)));
     }
 }
 
