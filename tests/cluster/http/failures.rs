@@ -78,7 +78,9 @@ fn a_node_that_is_cut_off_shows_nothing_as_current(api: &Api, cursor: &str) {
 
 fn an_isolated_node_does_not_hold_a_payment(api: &Api) {
     let sent = Instant::now();
-    api.with("Prefer", "wait=30").pay("held", &one("bank", "bob", "1.00")).assert_problem(503, "unavailable");
+    let patient = api.with("Prefer", "wait=30").with("Idempotency-Key", "held");
+    let payment = patient.send("POST", "/v1/transactions", one("bank", "bob", "1.00").to_string());
+    Reply::read(payment).assert_problem(503, "unavailable");
     assert!(sent.elapsed() < Duration::from_secs(20));
 }
 
