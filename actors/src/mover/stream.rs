@@ -38,6 +38,10 @@ pub(super) const URGENT_RETRY: Span = Span::from_millis(10);
 /// Backoff makes no interval longer than this, because the repetitions are small, and find the target's next leader.
 const MAX_RETRY_INTERVAL: Span = Span::from_millis(1_000);
 
+/// The target's leader may be silent for this many [trips](super::path) before another node is tried. Otherwise, with
+/// slow commits, the seal of every attempt would go to a follower, because the piece before it is still unacknowledged.
+const SILENT_TRIPS: u64 = 3;
+
 /// When a message without a response is repeated.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RetryTimer {
@@ -351,6 +355,7 @@ impl CopyStream {
         }
         self.acknowledged_pieces = progress.pieces;
         self.is_probed = false;
+        cx.shared.leaders.set_patience(record.to.target, self.path.trips(SILENT_TRIPS));
 
         // The response to a probe shows no progress, so the pieces in flight were lost.
         if new == 0 {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::Address;
@@ -42,6 +43,8 @@ struct Contact {
     timed_out: bool,
     // Counts the nodes contacted against the hints.
     turn: usize,
+    // The least timeout, for a role whose responses wait for the group's log.
+    patience: Span,
 }
 
 /// Minimum interval between resends after a redirection. It doubles each time until the group's leader responds.
@@ -109,7 +112,16 @@ impl LeaderTracker {
     /// How long a group may be silent before another node is contacted. It allows for a redirection, and for the
     /// leader's response after it.
     fn timeout(&self, group: GroupId) -> Span {
-        Span(self.timeout.0 + 2 * self.allowance(group).0)
+        let patience = self.contacts.get(&group).map_or(Span(0), |contact| contact.patience);
+        Span(self.timeout.0 + 2 * self.allowance(group).0).max(patience)
+    }
+
+    /// Lets a group that has responded be silent for at least this long, up to [`MAX_TIMEOUT`]. Round trips do not
+    /// show how long its commits take.
+    pub(crate) fn set_patience(&mut self, group: GroupId, patience: Span) {
+        if let Some(contact) = self.contacts.get_mut(&group) {
+            contact.patience = patience.min(MAX_TIMEOUT);
+        }
     }
 
     /// Until when the response to a message that went to `node` at `sent` may still be on its way. `None` if the group
@@ -286,6 +298,18 @@ mod tests {
         assert_eq!(leaders.next_contact(g, at(150)), Some(NodeId(5)));
         leaders.heard(g, NodeId(5), at(160));
         assert_eq!(leaders.next_contact(g, at(1000)), Some(NodeId(5)));
+    }
+
+    #[test]
+    fn a_leader_with_slow_commits_is_left_only_after_its_patience() {
+        let mut leaders = leaders();
+        let g = GroupId(2);
+        leaders.heard(g, NodeId(4), at(0));
+        leaders.set_patience(g, Span::from_millis(3_000));
+        assert_eq!([0, 2_999, 3_000].map(|now| leaders.next_contact(g, at(now)).unwrap().0), [4, 4, 5]);
+        leaders.heard(g, NodeId(5), at(4_000));
+        leaders.set_patience(g, Span::from_millis(3));
+        assert_eq!([4_000, 4_099, 4_100].map(|now| leaders.next_contact(g, at(now)).unwrap().0), [5, 5, 6]);
     }
 
     #[test]
