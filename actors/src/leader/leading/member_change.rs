@@ -166,6 +166,10 @@ impl MemberChanges {
     /// Refuses the pending upgrade if it cannot be proposed.
     fn refuse_blocked_upgrade(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some(order), Some(members)) = (self.upgrade, cx.common.membership.known()) else { return };
+        // The time limit is for the reports. The entries in flight take as long as the disks need.
+        if self.phase == Phase::Drain && order.members(members, &replication.followers).is_some() {
+            return;
+        }
         if let Some(refusal) = order.refusal(members, &replication.followers, cx.common.now) {
             self.upgrade = None;
             upgrade::answer(order.origin, refusal.result, refusal.node, cx);
