@@ -137,7 +137,6 @@ impl Common {
     pub(super) fn on_leader(&mut self) {
         self.backoff.reset();
         self.old_copies.on_leader();
-        self.response_times = ResponseTimes::default();
     }
 
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.

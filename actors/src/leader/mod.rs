@@ -475,6 +475,7 @@ impl Leader {
         let is_known = common.leader == leader;
         common.failure_detector.on_heartbeat(common.now, heard.succession);
         common.on_leader();
+        common.response_times = ResponseTimes::default();
         common.no_quorum = false;
         common.leader = leader;
         common.forks.retain(|_| false); // That leader compares the logs now.

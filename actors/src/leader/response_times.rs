@@ -5,7 +5,8 @@
 //! then end every election just before its answers arrive. So an answer still counts as a measurement if it comes too
 //! late, and the next attempt waits long enough. Silence prolongs nothing, because the replica may simply be down.
 //!
-//! Everything is forgotten once there is a leader, so elections become quick again when the delays end.
+//! Everything is forgotten once this node serves or hears another leader, so elections become quick again when the
+//! delays end. Winning is not enough: a winner that is deposed at once must leave its rival as much time as it took.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,6 +47,11 @@ impl ResponseTimes {
     pub(super) fn timeout(&self) -> Span {
         let slowest = self.by_node.values().copied().max().unwrap_or_default();
         planted!(Bug::FixedElectionDeadline => Span(0), else Span(slowest.0.saturating_mul(2)).min(MAX_TIMEOUT))
+    }
+
+    /// The response time of a node; zero without a measurement.
+    pub(super) fn of(&self, node: NodeId) -> Span {
+        self.by_node.get(&node).copied().unwrap_or_default()
     }
 
     /// Records the time that a node took for its first promise of a ballot. It replaces the earlier times, because

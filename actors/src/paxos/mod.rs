@@ -203,6 +203,8 @@ pub(crate) mod peer_progress;
 #[cfg(test)]
 mod pipeline_tests;
 #[cfg(test)]
+mod slow_election_tests;
+#[cfg(test)]
 mod standing_tests;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -149,8 +149,7 @@ impl LeaderHealth {
         // proposed is soon chosen, because the local disk's backlog is limited.
         let others_write = replication.in_flight() == 0;
         let limit = self.with_pauses(timeout);
-        // A disk that is as slow as the others does not stall.
-        let log_disk_stalls = replication.disk_stalled_for(now) >= self.with_pauses(replication.timeout_for(1, common));
+        let log_disk_stalls = replication.disk_stalled_for(now) >= self.with_pauses(replication.disk_timeout(common));
         if now >= self.first_responses_by && !replication.followers.hears_quorum(&common.membership, limit, now) {
             Some(StepDown::NoQuorum)
         } else if others_write && log_disk_stalls {

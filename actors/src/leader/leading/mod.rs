@@ -62,6 +62,7 @@ use drachma_protocol::time::{Date, Span, Time};
 
 use super::candidate::{ElectionResult, PromisedReplica};
 use super::common::{Common, Context, KnownLeader, PhaseChange};
+use super::response_times::ResponseTimes;
 use crate::paxos::peer_progress::AcceptedPosition;
 use crate::paxos::window::LogWindow;
 use crate::role::local::{CutTicket, PendingRead, Serve};
@@ -225,6 +226,8 @@ impl Leading {
         if self.ballot() != serve.ballot {
             return;
         }
+        // Until now, a rival with a higher ballot may have been waiting for promises that take as long.
+        cx.common.response_times = ResponseTimes::default();
         self.replication.clock.start(serve, cx.common.now);
         self.commands.open = OpenShards::new(&serve.map, cx.common.config.group);
         cx.effects.notice(Event::Serve, format!("with {}", serve.ballot));
@@ -327,7 +330,10 @@ impl Leading {
         if self.health.is_due(cx.common) {
             cx.effects.timer(Timer::LeaderQuorumCheck);
             if let Some(until) = self.health.step_down(&mut self.replication, cx) {
-                return PhaseChange::Follow { until, notify: false };
+                // A successor stops answering this leader when it campaigns, and the quorum may depend on it. Its
+                // election must still get its time.
+                let elected_by = self.handovers.deadline().filter(|_| self.handovers.is_successor_notified());
+                return PhaseChange::Follow { until: until.max(elected_by.unwrap_or(until)), notify: false };
             }
             // The monitor reports a group without a date, which does not advance.
             if !self.replication.clock.lacks_date() {

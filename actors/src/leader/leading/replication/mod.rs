@@ -52,6 +52,8 @@ pub(super) struct Replication {
     commit_at: Option<Time>,
     // When the local disk last made progress, or had nothing to do.
     written_at: Time,
+    // How long the local disk took for this ballot's promise; zero once it has been quick.
+    slow_write: Span,
     // The entry whose time to be chosen is being measured, with the time of its proposal; and the last result.
     timed_entry: Option<(Slot, Time)>,
     commit_time: Span,
@@ -70,6 +72,7 @@ impl Replication {
             followers: Followers::new(common),
             commit_at: None,
             written_at: common.now,
+            slow_write: common.response_times.of(common.config.node),
             timed_entry: None,
             commit_time: Span(0),
         }
@@ -250,6 +253,13 @@ impl Replication {
     /// timeout, or twice the expected time if that is more.
     pub(super) fn timeout_for(&self, commits: u64, common: &Common) -> Span {
         Span(self.commit_time.0.saturating_mul(2 * commits)).min(MAX_TIMEOUT).max(common.config.leader_timeout)
+    }
+
+    /// How long the local disk may make no progress. It does not stall if it is as slow as the others, or as slow as
+    /// during the election: a preferred node would step down, only to be handed the leadership again.
+    pub(super) fn disk_timeout(&self, common: &Common) -> Span {
+        // A write may have to wait for a sync that is in progress, although the promise did not.
+        Span(self.slow_write.0.saturating_mul(3)).min(MAX_TIMEOUT).max(self.timeout_for(1, common))
     }
 
     /// How long the local disk has had entries to write and has made no progress.
