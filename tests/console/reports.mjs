@@ -162,10 +162,10 @@ const checks = {
     await leavesChart();
     await looksRight('faults-simulated');
 
-    await browser.click('.fault', /^Partition n\d \(leader of g2\)/);
+    await browser.click('.fault', /^Partition n\d \(leader of (g1 and )?g2\)/);
     await browser.sees('canvas');
     assert.match(await browser.run(() => location.href), /\/simulated\.trace\.html#t=3000000$/);
-    await browser.sees('.card.event', /partition n\d \(leader of g2\)/i);
+    await browser.sees('.card.event', /partition n\d \(leader of (g1 and )?g2\)/i);
     await looksRight('trace', {});
   },
 
