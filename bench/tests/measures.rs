@@ -209,7 +209,7 @@ fn pauses_of_a_node_cost_neither_its_leadership_nor_copies_of_requests() {
 fn requests_that_were_due_while_the_cluster_stood_still_are_slow() {
     let stall = Duration::from_secs(1);
     let load =
-        "transfer --embedded --replicas 1 --accounts 100 --batch 1 --clients 1 --rate 500 --warmup 0s --duration 4s";
+        "transfer --embedded --replicas 1 --accounts 100 --batch 1 --clients 1 --rate 100 --warmup 0s --duration 4s";
     let mut run = Run::start(load);
     run.wait_for_load();
     let node = run.node();
