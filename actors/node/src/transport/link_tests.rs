@@ -161,12 +161,22 @@ fn accept_link(peer: &TcpListener) -> TcpStream {
     stream
 }
 
+/// Answers whatever arrives with the echo of a probe, so that the node does not give the connection up as silent.
+fn echo_probes(mut stream: TcpStream) {
+    let mut echo = Vec::new();
+    frame::encode(&mut echo, frame::NEWEST, FrameKind::Probe, 0, &Span(0));
+    std::thread::spawn(move || {
+        let mut received = [0; 4096];
+        while stream.read(&mut received).is_ok_and(|bytes| bytes > 0) && stream.write_all(&echo).is_ok() {}
+    });
+}
+
 #[test]
 #[ignore = "gate: starts whole nodes"]
 fn a_broken_link_of_a_groups_thread_is_a_problem() {
     let peer = TcpListener::bind("127.0.0.1:0").unwrap();
     let node = node_with_distant_peer(&peer);
-    let _of_main_thread = accept_link(&peer);
+    echo_probes(accept_link(&peer));
     drop(peer);
     let mut client = node.client();
     client.read(0, 1);
