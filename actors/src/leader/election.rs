@@ -198,7 +198,7 @@ impl Context<'_> {
         common.no_quorum = false;
         common.preference.on_start_election(message, common.now);
         // No pre-vote measures the delays first. If this candidacy ended too early, the old leader could win again, and
-        // repeat the same handover for ever.
+        // repeat the same handover forever.
         for (peer, round_trip) in common.round_trips.averages() {
             common.response_times.on_promise(peer, round_trip);
         }

@@ -21,7 +21,7 @@ const REQUEST_LIFETIME: Span = Span::from_millis(3_600_000);
 pub(super) struct LeaderPreference {
     map: Option<Arc<ClusterMap>>,
     // The group's recent moves that a leader has decided on itself, including those that failed, and the last one's
-    // time. Each successor is told their number, so the rest grows wherever the leadership goes.
+    // time. Each successor gets their number, so the rest grows wherever the leadership goes.
     moves: u8,
     moved_at: Time,
     // Until then, this node counts as preferred, because an operator or the placer has made it the leader.

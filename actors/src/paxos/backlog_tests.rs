@@ -1,4 +1,4 @@
-//! Tests that a leader stays while its messages wait behind a backlog, but not for ever.
+//! Tests that a leader stays while its messages wait behind a backlog, for a limited time.
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::RoleKind;

@@ -181,7 +181,7 @@ pub enum Input {
         up: bool,
     },
     /// A connection has a backlog, and makes progress. The replicas and leaders of all groups on both nodes get it
-    /// every [`BACKLOG_INTERVAL`]. It may go on for ever, so a role must limit how long it waits because of it.
+    /// every [`BACKLOG_INTERVAL`]. It may never end, so a role must limit how long it waits because of it.
     Backlog(Backlog),
     /// All groups in the node's cluster map. All roles but the leader get them when they start, and after each change.
     Groups(Vec<GroupFact>),
