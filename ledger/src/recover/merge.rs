@@ -110,6 +110,9 @@ struct MergeProgress {
     /// The earliest date of a decided transaction that is left out.
     first_left_out: Option<Date>,
     left_out_accounts: BTreeSet<AccountId>,
+    /// Whether a transaction that is left out may have closed a closed account, or opened an open one. That leaves no
+    /// row, so the account is unknown.
+    has_left_out_unchanged: bool,
     /// The accounts of kept transactions that their groups still had in doubt.
     completed_accounts: BTreeSet<AccountId>,
     account_names: BTreeMap<AccountId, AccountName>,
@@ -586,6 +589,9 @@ impl<'a> Merge<'a> {
                     .extend(Some(transfer.credit).filter(|id| has_rule(*id, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS)));
             } else if let Some(transition @ (Transition::Switched(_) | Transition::Updated(_))) = transition_of(row) {
                 accounts.extend(transition.accounts());
+                if self.progress.has_left_out_unchanged && matches!(transition, Transition::Switched(_)) {
+                    self.progress.reordered_accounts.extend(transition.accounts());
+                }
             }
         }
         accounts.retain(|id| self.is_damaged(Subject::Account(*id)) || self.progress.left_out_accounts.contains(id));
@@ -603,6 +609,7 @@ impl<'a> Merge<'a> {
         self.keys.leave_out(draft);
         let accounts: BTreeSet<AccountId> = draft.accounts().chain(draft.unchanged.iter().copied()).collect();
         self.progress.left_out_accounts.extend(&accounts);
+        self.progress.has_left_out_unchanged |= draft.local.values().any(|local| local.unchanged > 0);
         let prepared = self.progress.undecided.remove(&draft.txn);
         let left_out = OmittedTransaction {
             at: draft.at,

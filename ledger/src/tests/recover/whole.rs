@@ -93,6 +93,19 @@ fn a_healthy_group_loses_only_what_depends_on_the_loss_and_keeps_its_rejections(
     assert_eq!(after.findings[3..], [11, 16].map(|id| RecoveryFinding::AccountOrder((AccountId(id), None))));
 }
 
+/// Closing a closed account leaves no row. But when that request is resent, it undoes the later opening.
+#[test]
+fn an_account_is_reported_if_a_lost_request_may_have_found_it_closed_already() {
+    let (mut g1, mut g2) = pair();
+    let account = AccountId(13);
+    g2.committed(&transaction_of(1, &[Operation::Close(account)]));
+    finish(&mut g1, &mut g2, transaction_of(2, &[pay(1, 2, 1), pay(1, 11, 5), Operation::Close(account)]));
+    g2.committed(&transaction_of(3, &[Operation::Open(account)]));
+    let after = merge([survivor(&g1, 1), healthy(&g2)]);
+    assert_eq!(after.kinds(), ["incomplete"]);
+    assert_eq!(after.findings[1..], [RecoveryFinding::AccountOrder((account, None))]);
+}
+
 /// The pages of an import's manifest form such a chain.
 #[test]
 fn a_transaction_is_dropped_if_a_name_that_it_requires_is_lost() {
