@@ -11,7 +11,9 @@ use std::borrow::Cow;
 use std::mem;
 
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Decision, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName};
+use drachma_protocol::model::{
+    Account, Decision, Flags, Outcome, Reason, Record, RecordReply, Status, Transaction, TxnName,
+};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::Date;
 
@@ -34,6 +36,8 @@ pub struct Payer<'a> {
     call: Call<'a>,
     stage: Stage,
     local_reads: LocalReads,
+    // Whether the transaction that is being planned depends on a local read of slots.
+    has_local_slots: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -82,6 +86,8 @@ enum Phase {
     Slots(SlotScan),
     /// The accounts of the sweeps.
     Swept,
+    /// The accounts that this full reversal credits. It was planned from a local read, so it may be too large.
+    Credited(Box<PlannedTransaction>),
     /// The result of this transaction.
     Sent(Box<PlannedTransaction>),
     /// The record under the payment's own name. If there is none, the call ends with the given refusal, or retries if
@@ -97,6 +103,18 @@ enum Phase {
 struct PlannedTransaction {
     transaction: Transaction,
     note: Note,
+}
+
+impl PlannedTransaction {
+    fn credited(&self) -> Vec<AccountId> {
+        self.note.steps.iter().map(|step| step.to.id).collect()
+    }
+}
+
+/// Whether an account takes any amount. If not, its group could reject a reversal that is too large for good, before
+/// the group with the slot finds the conflict. An account's flags for that never change.
+fn takes_any_credit(account: &Option<Account>) -> bool {
+    account.is_some_and(|account| !account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))
 }
 
 /// What follows an answer, unless that is an error.
@@ -137,7 +155,7 @@ impl<'a> Payer<'a> {
     pub fn new(name: &TxnName, payment: Cow<'a, Payment>, now: Date) -> Result<Payer<'a>, Error> {
         plan::check(name, &payment)?;
         let call = Call { name: name.clone(), payment, now, ledgers: Ledgers::default() };
-        Ok(Payer { stage: call.resolve()?, call, local_reads: LocalReads::Unused })
+        Ok(Payer { stage: call.resolve()?, call, local_reads: LocalReads::Unused, has_local_slots: false })
     }
 
     /// The next request for the driver. It stays the same until it is answered.
@@ -151,6 +169,7 @@ impl<'a> Payer<'a> {
             Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
             Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(_, Phase::Credited(planned)) => DriverRequest::Accounts(planned.credited()),
             Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.transaction),
             Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
             Stage::Planned(_, Phase::Pause) | Stage::Ended => DriverRequest::Pause,
@@ -166,11 +185,11 @@ impl<'a> Payer<'a> {
     /// Whether any replica may answer the question, however far it lags. Pass such an answer to
     /// [`Payer::on_local_answer`]; if the replica has none, read with confirmation as usual.
     ///
-    /// `has_one_group` says whether the cluster has only one data group.
+    /// `has_one_group` says whether the cluster has only one data group, as far as the driver knows.
     pub fn accepts_local_read(&self, has_one_group: impl FnOnce() -> bool) -> bool {
         match &self.stage {
             _ if self.local_reads == LocalReads::Forbidden => false,
-            Stage::Original(_) => true,
+            Stage::Original(_) | Stage::Planned(_, Phase::Credited(_)) => true,
             Stage::Planned(attempt, Phase::Slots(scan)) => {
                 // Stale slots make a full reversal too large, so the engine must find the conflict before any reason to
                 // reject it for good. One group checks only the period earlier, but another group may vote first.
@@ -186,6 +205,7 @@ impl<'a> Payer<'a> {
     pub fn on_local_answer(&mut self, answer: DriverResponse) -> Option<Result<Receipt, Error>> {
         assert!(self.local_reads != LocalReads::Forbidden, "the question needs a confirmed read");
         self.local_reads = LocalReads::Used;
+        self.has_local_slots |= matches!(self.stage, Stage::Planned(_, Phase::Slots(_)));
         self.on_answer(Ok(answer))
     }
 
@@ -203,8 +223,16 @@ impl<'a> Payer<'a> {
         }
         if needs_confirmation || was_sent {
             self.local_reads = LocalReads::Forbidden;
+            self.has_local_slots = false;
         }
         match next {
+            // The driver may not have noticed yet that the cluster has got a second group.
+            Ok(Next::Wait(Stage::Planned(attempt, Phase::Sent(planned))))
+                if self.has_local_slots && attempt.plan.is_full_reversal() =>
+            {
+                self.has_local_slots = false;
+                self.stage = Stage::Planned(attempt, Phase::Credited(planned));
+            }
             Ok(Next::Wait(stage)) => self.stage = stage,
             Ok(Next::Paid(receipt)) => return Some(Ok(receipt)),
             Err(error) => return Some(Err(error)),
@@ -350,6 +378,9 @@ impl Attempt {
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
                 self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
+            }
+            (Phase::Credited(planned), Ok(DriverResponse::Accounts(found))) if found.iter().all(takes_any_credit) => {
+                Phase::Sent(planned)
             }
             (Phase::Sent(sent), Ok(DriverResponse::Transacted { status, replayed, decision })) => {
                 let PlannedTransaction { transaction, note } = *sent;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{
-    BalancesAt, IdRecord, Label, List, ListOf, ListPage, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer,
-    RecordReply, Reply,
+    Account, BalancesAt, IdRecord, Label, List, ListOf, ListPage, ListedRows, OPERATIONS_LIMIT, Operation,
+    PendingTransfer, RecordReply, Reply,
 };
 use drachma_protocol::time::{Date, DateBasis};
 use tokio::time::Instant;
@@ -87,6 +87,17 @@ impl Client {
     pub(crate) async fn local_outcomes(&self, txns: &[TxnId], until: Option<Instant>) -> Option<Vec<Option<IdRecord>>> {
         let reads: Vec<_> = txns.iter().copied().map(Operation::Outcome).collect();
         local_reads::read(&self.inner, &reads, until).await.into_iter().map(|reply| reply.map(outcome_of)).collect()
+    }
+
+    /// Accounts as the nearest replicas have them, if those respond and have them.
+    pub(crate) async fn local_accounts(
+        &self,
+        ids: &[AccountId],
+        until: Option<Instant>,
+    ) -> Option<Vec<Option<Account>>> {
+        let reads: Vec<_> = ids.iter().copied().map(Operation::Read).collect();
+        let account = |reply| if let Some(Reply::Account(account)) = reply { Some(Some(account)) } else { None };
+        local_reads::read(&self.inner, &reads, until).await.into_iter().map(account).collect()
     }
 
     /// The totals of everything that an account has before a date, or at all. The pending amounts are 0 if it does not

@@ -1,6 +1,6 @@
 //! Tests what a `Payer` does with the answers of a replica that may lag.
 
-use drachma_protocol::model::{RecordReply, Status};
+use drachma_protocol::model::{Account, Flags, RecordReply, Status};
 
 use super::machines::{CONFLICT, end, ended, euros, found, payer, sending, taken};
 use super::*;
@@ -9,6 +9,10 @@ const ABSENT: DriverResponse = DriverResponse::Record(RecordReply::Absent);
 
 fn free_slots() -> DriverResponse {
     DriverResponse::Outcomes(vec![None; 2])
+}
+
+fn credited(flags: Flags) -> DriverResponse {
+    DriverResponse::Accounts(vec![Some(Account { flags, ..Account::default() })])
 }
 
 fn answer_locally(payer: &mut Payer<'_>, answer: DriverResponse) {
@@ -36,7 +40,19 @@ fn captures_and_reversals_commit_without_a_confirmed_read() {
     assert!(end(capturing, ended(Outcome::Committed)).is_ok());
     let mut reversing = follow_up(reverse("p", ""), &made("p", &pay("alice bob 20.00"), None));
     answer_locally(&mut reversing, free_slots());
+    answer_locally(&mut reversing, credited(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS));
     assert!(end(reversing, ended(Outcome::Committed)).is_ok());
+}
+
+/// The driver believes in one group, but the credited account may have moved to a second one.
+#[test]
+fn a_full_reversal_is_confirmed_if_too_large_an_amount_could_be_rejected() {
+    for answer in [credited(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS), DriverResponse::Accounts(vec![None])] {
+        let mut reversing = follow_up(reverse("p", ""), &made("p", &pay("alice bob 20.00"), None));
+        answer_locally(&mut reversing, free_slots());
+        answer_locally(&mut reversing, answer);
+        assert_begins_again(&reversing);
+    }
 }
 
 #[test]
@@ -80,6 +96,7 @@ fn stale_slots_cause_a_conflict_and_then_a_confirmed_read() {
     let earlier = sending(&payer("r1", reverse("p", "15.00"), [found(&paid), euros(), free_slots()]));
     let mut stale = follow_up(reverse("p", ""), &paid);
     answer_locally(&mut stale, free_slots());
+    answer_locally(&mut stale, credited(Flags::default()));
     for answer in [CONFLICT, ABSENT, DriverResponse::Paused(7), DriverResponse::Outcomes(vec![taken(&earlier), None])] {
         assert!(!stale.accepts_local_read(|| true));
         assert_eq!(stale.on_answer(Ok(answer)), None);

@@ -101,6 +101,7 @@ impl<'a> Driver<'a> {
                 client.local_record(self.books.txn(name), until).await.map(DriverResponse::Record)
             }
             DriverRequest::Outcomes(ids) => client.local_outcomes(&ids, until).await.map(DriverResponse::Outcomes),
+            DriverRequest::Accounts(ids) => client.local_accounts(&ids, until).await.map(DriverResponse::Accounts),
             _ => None,
         }
     }

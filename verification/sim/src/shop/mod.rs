@@ -365,6 +365,9 @@ impl Shop {
             Some(DriverRequest::Record(name) | DriverRequest::ExistingRecord(name)) => {
                 each(&[name.txn(&self.initial_map)], Operation::Record)
             }
+            Some(DriverRequest::Accounts(ids)) if *reads_locally => {
+                ids.iter().map(|id| RequestBody::LocalQuery(vec![Operation::Read(*id)])).collect()
+            }
             Some(DriverRequest::Accounts(ids)) => ids.iter().copied().map(RequestBody::Read).collect(),
             Some(DriverRequest::Outcomes(ids)) => {
                 id_to_steal = ids.first().copied().filter(|_| history.calls[call].request != ShopRequest::Lookup);
