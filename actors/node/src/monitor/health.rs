@@ -10,6 +10,7 @@ use super::problems::{NodeHealth, RecentGrowth};
 use crate::map_sync::MapSyncDriver;
 use crate::process::logging;
 use crate::roles::group::NodeEnvironment;
+use crate::transport::loss::LossMeter;
 
 /// What a sample needs beyond the node's present state.
 #[derive(Default)]
@@ -23,6 +24,7 @@ pub(super) struct HealthWatch {
     kept_replicas: RecentGrowth,
     /// The first row of the change stream that a reader has reported as unreadable.
     pub(super) unreadable: Option<Timestamp>,
+    loss: LossMeter,
 }
 
 impl HealthWatch {
@@ -61,6 +63,7 @@ impl HealthWatch {
             slow_syncs: self.sync_time().filter(|_| self.disk.syncs.borrow().keep_exceeding(self.slow_sync, now)),
             damage: log.damage(),
             links: reachability.peers(),
+            lossy_links: self.loss.measure(reachability.connections(), now),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
             certificate_due: security.iter().flat_map(|security| security.due()).collect(),
             untrusted_https: security.as_ref().and_then(|security| security.untrusted_https()),

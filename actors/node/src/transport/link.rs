@@ -47,6 +47,7 @@ use super::delay_line::DelayLine;
 use super::faults::{Faults, trigger_failpoint};
 use super::hello::LocalIdentity;
 use super::injector::FaultInjector;
+use super::loss::Endpoints;
 use super::probe::{PROBE_INTERVAL, Prober};
 use super::resolver::Resolver;
 use super::writer::Outbox;
@@ -156,6 +157,7 @@ enum LinkHealth {
 struct LinkState {
     peer: NodeId,
     is_up: bool,
+    endpoints: Option<Endpoints>,
     // Why it is down, if one side refuses the other's certificate.
     refusal: Option<String>,
     // Since when it has been down or silent.
@@ -196,6 +198,12 @@ impl Reachability {
             *peers.entry(state.peer).or_insert(true) &= state.is_up;
         }
         peers.into_iter().collect()
+    }
+
+    /// The connections of the links that are up.
+    pub(crate) fn connections(&self) -> Vec<(NodeId, Endpoints)> {
+        let states = locked(&self.states);
+        states.iter().filter_map(Weak::upgrade).filter_map(|state| Some((state.peer, state.endpoints?))).collect()
     }
 
     /// The peers that run, but to which a link is down because of a certificate, each with the reason.
@@ -512,6 +520,7 @@ impl Links {
             refusal: None,
             rng,
             up: up.clone(),
+            endpoints: None,
             published: RefCell::default(),
             hello_time: RefCell::default(),
             prober: RefCell::default(),
@@ -556,6 +565,8 @@ struct Link {
     // The last reported state.
     up: Rc<Cell<Option<bool>>>,
     published: RefCell<Option<Arc<LinkState>>>,
+    // The ends of the last connection.
+    endpoints: Option<Endpoints>,
     // The round trip of Hello. Its backoff applies to attempts to connect.
     hello_time: RefCell<DelayEstimate>,
     prober: RefCell<Prober>,
@@ -699,6 +710,8 @@ impl Link {
         // Boxed, because a handshake is large and rare.
         let mut opened = Box::pin(self.connect()).await?;
         loop {
+            let ends = opened.stream.local_addr().ok().zip(opened.stream.peer_addr().ok());
+            self.endpoints = ends.map(|(local, remote)| Endpoints { local, remote });
             let (mut socket, writer) = opened.stream.into_split();
             self.outbox.attach(writer, opened.records);
             self.outbox.set_version(opened.version);
@@ -924,7 +937,9 @@ impl Link {
         let mut published = self.published.borrow_mut();
         let lost_before = published.as_ref().and_then(|state| state.lost_since);
         let lost_since = (health != LinkHealth::Responding).then(|| lost_before.unwrap_or_else(Instant::now));
-        let state = LinkState { peer: self.node, is_up: health != LinkHealth::Down, refusal, lost_since };
+        let is_up = health != LinkHealth::Down;
+        let endpoints = self.endpoints.filter(|_| is_up);
+        let state = LinkState { peer: self.node, is_up, endpoints, refusal, lost_since };
         if published.as_deref() != Some(&state) {
             *published = Some(self.links.reachability.publish(state));
         }
@@ -995,7 +1010,7 @@ mod tests {
     }
 
     fn state(peer: u16, is_up: bool, refusal: Option<String>) -> LinkState {
-        LinkState { peer: NodeId(peer), is_up, refusal, lost_since: (!is_up).then(Instant::now) }
+        LinkState { peer: NodeId(peer), is_up, endpoints: None, refusal, lost_since: (!is_up).then(Instant::now) }
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub(crate) mod hello;
 mod injector;
 pub(crate) mod link;
 pub(crate) mod listener;
+pub(crate) mod loss;
 pub(crate) mod owner;
 mod probe;
 mod request_kind;

@@ -51,6 +51,8 @@ pub(crate) struct NodeHealth {
     pub(crate) certificate_due: Vec<String>,
     /// The issuer of the certificate for HTTPS, if it should be a CA that the node trusts, and is not.
     pub(crate) untrusted_https: Option<String>,
+    /// The peers to which a link keeps losing packets, each with the percentage of those that were resent.
+    pub(crate) lossy_links: BTreeMap<NodeId, u64>,
     /// The peers that run, but to which a link is down because of a certificate, each with the reason.
     pub(crate) refusals: BTreeMap<NodeId, String>,
     /// Whether the node's own certificate is revoked.
@@ -117,7 +119,7 @@ pub(super) fn all(
 ) -> Vec<DetectedProblem> {
     let mut found = Findings { group: None, all: Vec::new() };
     check_node(health, &mut found);
-    check_round_trips(views, &mut found);
+    check_slow_links(health, views, &mut found);
     check_placement(node, map, health, views, &mut found);
     let silent = GroupView::default();
     let capacity = health.settings.capacity(sharing_groups(map, Some(node)));
@@ -212,10 +214,14 @@ fn check_node(health: &NodeHealth, found: &mut Findings) {
     }
 }
 
-/// Reports each peer with slow round trips once, however many groups have measured them.
-fn check_round_trips(views: &BTreeMap<GroupId, GroupView>, found: &mut Findings) {
+/// Reports each peer with lost packets or slow round trips once, however many groups have measured them.
+fn check_slow_links(health: &NodeHealth, views: &BTreeMap<GroupId, GroupView>, found: &mut Findings) {
+    for (peer, percent) in &health.lossy_links {
+        found.add_for(*peer, &kinds::SLOW_LINK, format!("slow link to {peer}: {percent} % of the packets are lost"));
+    }
     let links = views.values().flat_map(|view| &view.leader).flat_map(|leader| &leader.latency.links);
-    let slow: BTreeMap<_, _> = links.filter(|link| link.is_slow).map(|link| (link.node, link)).collect();
+    let slow = links.filter(|link| link.is_slow && !health.lossy_links.contains_key(&link.node));
+    let slow: BTreeMap<_, _> = slow.map(|link| (link.node, link)).collect();
     for (peer, link) in slow {
         let [now, usual] = [link.round_trip, link.usual].map(|time| time.0.div_ceil(1_000));
         found.add_for(peer, &kinds::SLOW_LINK, format!("slow link to {peer}: {now} ms, usually {usual} ms"));

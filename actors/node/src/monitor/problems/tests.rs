@@ -61,6 +61,7 @@ fn each_fault_is_one_problem() {
         LinkStatus { node: NodeId(2), round_trip: Span(SECOND), usual: Span(SECOND), is_slow: false };
     assert_eq!(found(|_, leader, _| leader.latency.links.push(LONG)), "");
     assert_eq!(found(|_, leader, _| leader.latency.links.push(LinkStatus { is_slow: true, ..LONG })), "slow_link");
+    assert_eq!(found(|health, _, _| health.lossy_links = [(NodeId(2), 10)].into()), "slow_link");
     const LOW: DiskSpace = DiskSpace { log: 1, free: 6, total: 24, reserve: 8 };
     assert_eq!(found(|health, _, _| health.space = Some(LOW)), "disk_low");
     assert_eq!(found(|health, _, _| health.space = Some(DiskSpace { free: 5, ..LOW })), "disk_full disk_low");
