@@ -23,8 +23,8 @@ use super::startup::READY_TIMEOUT;
 use super::{Context, data_dir, settings, settings_without_warnings};
 use crate::local::{LocalCluster, tls};
 
-/// How long a command that needs no running cluster looks for one.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a command that needs no running cluster looks for one: a round trip of 1 s after a lost packet.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a change is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The first line of an exported list, before its version.

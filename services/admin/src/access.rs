@@ -151,6 +151,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
     let mut may_be_proposed = false;
     // Try the voters in turn: asking for the leader needs the permission `operate`, which an admin may lack.
     let mut turn = 0;
+    let mut patience = admin.timeout.min(SILENT_NODE_TIMEOUT);
     loop {
         turn += 1;
         let voters = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?;
@@ -160,7 +161,7 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
             return Err(if may_be_proposed { unconfirmed(admin, group).await } else { Error::PlacementDown(group) });
         };
         let request = Request { group, call: call.clone() };
-        match admin.client.request(node, &request, admin.timeout.min(SILENT_NODE_TIMEOUT)).await {
+        match admin.client.request(node, &request, patience).await {
             Ok(Response::Operator(OperatorAnswer::Catalog(done))) => {
                 let CatalogResult::Submitted(number) = done.result else { return Ok(None) };
                 return Ok(Some(AccessVersion { group, number }));
@@ -174,7 +175,8 @@ pub async fn submit(admin: &Admin, after: u64, text: &str) -> Result<Option<Acce
                 leader = refused.leader.filter(|hint| *hint != node);
                 may_be_proposed = true;
             }
-            _ => {}
+            // Slow disks may need longer for the commit.
+            _ => patience = admin.timeout.min(2 * patience),
         }
         sleep(RETRY_PAUSE).await;
     }

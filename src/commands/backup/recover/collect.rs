@@ -86,7 +86,7 @@ fn unusable(error: StorageError) -> Failure {
 fn listening_nodes(survivor: &SurvivingDirectory) -> Vec<NodeId> {
     let listens = |address: &str| {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
-        resolved.any(|socket| TcpStream::connect_timeout(&socket, Duration::from_secs(1)).is_ok())
+        resolved.any(|socket| TcpStream::connect_timeout(&socket, PROBE_TIMEOUT).is_ok())
     };
     std::thread::scope(|scope| {
         let nodes = survivor.map.present_nodes();
