@@ -217,6 +217,8 @@ pub struct Node {
     /// Its disk is down to its reserve until the faults end, if the run has faults.
     pub is_low_on_space: bool,
     pub syncing: bool,
+    /// A step of erasure waits for the end of the sync.
+    pub is_erasure_due: bool,
     /// The writes that the current sync makes durable, each with the role slot to notify.
     pub syncing_writes: Vec<(usize, PersistToken)>,
     /// The writes that wait for the next sync.
@@ -277,6 +279,7 @@ impl Node {
             outdated_in_doubt: Vec::new(),
             is_low_on_space: rng.clone().fork().below(LOW_SPACE_ONE_IN) == 0,
             syncing: false,
+            is_erasure_due: false,
             syncing_writes: Vec::new(),
             unsynced_writes: Vec::new(),
             syncs_started: 0,

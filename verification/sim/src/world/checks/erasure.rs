@@ -109,25 +109,36 @@ fn period(ctx: &Context<'_>) -> Span {
     Span(ctx.swarm.shape.erasure * 1_000_000)
 }
 
-/// Lets each log that is between two commits take a step.
+/// Asks each log for a step.
 pub(crate) fn on_turn(ctx: &mut Context<'_>, cluster: &mut Cluster, runtime: &mut Runtime) {
     ctx.schedule_in(STEP_EVERY, Event::Erase);
     for node in 0..cluster.nodes.len() {
-        let period = period(ctx);
-        let host = &mut cluster.nodes[node];
-        if !host.is_up() || host.paused || host.syncing {
-            continue;
+        cluster.nodes[node].is_erasure_due = true;
+        if step_if_due(ctx, cluster, node) {
+            runtime.run_node(ctx, cluster, node);
         }
-        let now = Date(host.clocks.wall(ctx.now));
-        match host.disk.with_store(|store| store.erase(now, period, false)) {
-            Ok(groups) if groups.is_empty() => {}
-            Ok(groups) => {
-                for group in groups {
-                    cluster.nodes.request_snapshot(node, group);
-                }
-                runtime.run_node(ctx, cluster, node);
+    }
+}
+
+/// Takes a requested step if the log is between two commits, as the log's thread does. A slow disk may have no other
+/// pause. Returns whether replicas were asked for snapshots.
+pub(crate) fn step_if_due(ctx: &mut Context<'_>, cluster: &mut Cluster, node: usize) -> bool {
+    let period = period(ctx);
+    let host = &mut cluster.nodes[node];
+    if !host.is_up() || host.paused || host.syncing || !std::mem::take(&mut host.is_erasure_due) {
+        return false;
+    }
+    let now = Date(host.clocks.wall(ctx.now));
+    match host.disk.with_store(|store| store.erase(now, period, false)) {
+        Ok(groups) => {
+            for group in &groups {
+                cluster.nodes.request_snapshot(node, *group);
             }
-            Err(refusal) => cluster.on_disk_failure(ctx, node, &refusal),
+            !groups.is_empty()
+        }
+        Err(refusal) => {
+            cluster.on_disk_failure(ctx, node, &refusal);
+            false
         }
     }
 }

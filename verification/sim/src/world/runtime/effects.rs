@@ -21,6 +21,7 @@ use crate::draw::{between, exponential, permille};
 use crate::faults::{FaultPoint, MoveStep, TrapPoint};
 use crate::node::PendingFetch;
 use crate::trace_event::{TraceEvent, TracedContent, TracedMessage};
+use crate::world::checks::erasure;
 use crate::world::cluster::Cluster;
 use crate::world::context::Context;
 use crate::world::events::Event;
@@ -287,6 +288,7 @@ impl Runtime {
         ctx.check(verdict);
         ctx.record(b"synced", || TraceEvent::Node(id, "synced", String::new()));
         serve_fetches(ctx, cluster, node);
+        erasure::step_if_due(ctx, cluster, node);
         if cluster.nodes.is_current(node, boot) {
             self.sync(ctx, cluster, node);
         }
