@@ -26,7 +26,7 @@ use drachma_protocol::time::{Span, Time};
 use super::acceptor::{Acceptor, are_well_formed, check_leader_order};
 use super::common::Context;
 use super::executor::Executor;
-use super::flow::{self, Flow, MAX_BYTES, MIN_BYTES, PROBE_INTERVAL};
+use super::flow::{self, Flow, MAX_BYTES, PROBE_INTERVAL};
 use super::log_reader::{LogReader, Purpose};
 
 /// Adds another replica's chosen entries to the log. Returns false if they do not fit it.
@@ -339,6 +339,10 @@ pub(super) fn on_fetch(
     if from >= log.chosen() {
         return Source::Nothing;
     }
+    if fetch.bytes == 0 {
+        send_chosen(node, from, Vec::new(), log, cx);
+        return Source::Nothing;
+    }
     let bytes = fetch.bytes.min(MAX_BYTES) as usize;
     if from >= log.start() {
         send_chosen(node, from, log.entries_from(from, log.chosen(), bytes), log, cx);
@@ -363,13 +367,16 @@ pub(super) fn on_fetch(
     Source::Snapshot
 }
 
-/// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
-/// member does not learn otherwise that its admission is chosen, and the old ones may be unable to campaign.
+/// Asks all known nodes whether they have entries beyond the `chosen` length, if this replica is not a voter. Without a
+/// leader, a new member does not learn otherwise that its admission is chosen, and the old ones may be unable to
+/// campaign.
+///
+/// The question is repeated until there is a leader, so it asks for no entries. The first answer starts a catch-up.
 pub(super) fn fetch_from_all(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();
         for node in others {
-            cx.send(node, cx.common.fetch(chosen, MIN_BYTES));
+            cx.send(node, cx.common.fetch(chosen, 0));
         }
     }
 }
