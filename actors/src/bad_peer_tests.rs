@@ -230,7 +230,7 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
     ];
     for answer in answers {
         let ballot = campaigns_with(&mut leader(BALLOT), Some(answer.clone()), &mut Effects::new(LEADER));
-        assert_eq!(ballot, Some(Ballot { round: 2, replica: ReplicaId(1) }), "after {answer:?}");
+        assert_eq!(ballot, Some(Ballot { round: 3, replica: ReplicaId(1) }), "after {answer:?}");
     }
 }
 
@@ -238,8 +238,7 @@ fn prepare(ballot: Ballot) -> PaxosMessage {
     let accepted = Ballot::default();
     let length = Slot(0);
     let incarnation = Incarnation(2);
-    let reached = Some(length);
-    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, reached, request_number: 0 })
+    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, request_number: 0 })
 }
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {

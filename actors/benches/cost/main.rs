@@ -167,8 +167,7 @@ fn append(rounds: usize) -> usize {
         Synchronise { ballot, from: start, start, entries: Vec::new(), last: true, chosen: start, process_nonce: 1 };
     let accepted = Ballot::default();
     let incarnation = Incarnation(2);
-    let reached = Some(start);
-    let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, reached, request_number: 1 };
+    let prepare = Prepare { ballot, accepted, length: start, chosen: start, incarnation, request_number: 1 };
     let mut now = Time(0);
     let mut appended = 0;
     let mut step = |replica: &mut Replica, message| {

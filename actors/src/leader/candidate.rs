@@ -8,7 +8,9 @@
 //!
 //! # Invariants
 //!
-//! - The ballot is durable at the local replica before any other replica sees it, so a restart never reuses it.
+//! - The ballot is durable or [reserved](reserved_round) at the local replica before any other replica sees it, so a
+//!   restart never reuses it.
+//! - Only a candidate whose own promise is durable wins.
 //! - A promise counts only when it is complete, and only for its own ballot.
 //! - A candidate wins only after it has applied every entry that its quorum knows to be chosen.
 //! - The quorum has a majority of the applied members, and of each set of members in the adopted log.
@@ -17,11 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::paxos::are_leaders_in_order;
 use crate::paxos::membership::Membership;
 use crate::paxos::peer_progress::{AcceptedPosition, PeerProgress};
+use crate::paxos::{are_leaders_in_order, reserved_round};
 use crate::role::local::ApplyProgress;
-use crate::role::{Event, LocalMessage, Timer};
+use crate::role::{Backlog, Direction, Event, LocalMessage, Timer};
 use drachma_ledger::RESTORED_SLOT;
 use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
@@ -38,17 +40,21 @@ use drachma_protocol::wire::codec::Nothing;
 use super::LeaderConfig;
 use super::clocks::GroupClock;
 use super::common::{Common, Context, PhaseChange};
+use super::failure_detector::MAX_EXCUSED_SILENCE;
 use super::response_times::ElectionRequest;
 
-/// Time after which a missing promise is requested again.
+/// Time after which a missing promise is requested again. It needs no backoff: the request is small, it keeps the other
+/// node from campaigning, and the acceptor does not repeat a large promise that may still be on its way.
 const RETRY_INTERVAL: Span = Span::from_millis(50);
 
 /// A candidate, with the promises received so far.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) ballot: Ballot,
-    // By node. The local replica's promise comes first; only then the others are asked.
+    is_handover: bool,
     promises: BTreeMap<NodeId, PartialPromise>,
+    // The request for the others, if they were asked before the local replica's promise was on disk.
+    early: Option<Prepare>,
     // The nodes that were asked.
     asked: BTreeSet<NodeId>,
     // The local replica's chosen and applied lengths.
@@ -125,10 +131,16 @@ impl Candidate {
     /// requested again.
     fn add(&mut self, node: NodeId, own: NodeId, part: Promise) -> bool {
         // A promise omits the entries that either side knows to be chosen.
-        let own_chosen = self.promises.get(&own).map_or(Slot(0), |partial| partial.promise.chosen);
+        let own_chosen = self.promises.get(&own).map(|partial| partial.promise.chosen);
+        let own_chosen = own_chosen.or(self.early.as_ref().map(|early| early.chosen)).unwrap_or_default();
         let first = if node == own { part.chosen } else { part.chosen.max(own_chosen) };
         let is_last = part.last;
         let log_state = |promise: &Promise| (promise.accepted, promise.length, promise.chosen);
+        // The others send their entries only if they are better than the log in the request, so no other may stand in.
+        let is_announced = |early: &Prepare| (early.accepted, early.length, early.chosen) == log_state(&part);
+        if node == own && !self.early.as_ref().is_none_or(is_announced) {
+            return false;
+        }
         match self.promises.get_mut(&node) {
             Some(partial) if partial.is_complete => return false,
             Some(PartialPromise { promise, is_complete })
@@ -179,15 +191,15 @@ pub(super) struct ElectionResult {
 }
 
 impl Candidate {
-    /// Starts an election. The new ballot is persisted at the local replica before any other is asked, so that this
-    /// node cannot use it again after a restart. Returns `None` if this replica may not campaign, or there is no higher
-    /// ballot.
-    pub(super) fn campaign(cx: &mut Context<'_>) -> Option<Candidate> {
+    /// Starts an election by asking the local replica, which says when the others may see the ballot. Returns `None` if
+    /// this replica may not campaign, or there is no higher ballot.
+    pub(super) fn campaign(is_handover: bool, cx: &mut Context<'_>) -> Option<Candidate> {
         let common = &mut *cx.common;
         let me = common.me().filter(|_| common.may_campaign())?;
         // Real elections never exhaust the rounds, but a faulty peer may have sent the last one. Wrapping around would
         // reuse a ballot.
-        let Some(round) = common.ballots.highest.round.checked_add(1) else {
+        let maybe_used = common.ballots.highest.round.max(reserved_round(common.config.promise).unwrap_or(0));
+        let Some(round) = maybe_used.checked_add(1) else {
             cx.effects.trace(Event::NoBallotLeft, || format!("after {}", common.ballots.highest));
             return None;
         };
@@ -204,7 +216,9 @@ impl Candidate {
         let common = &*cx.common;
         let candidate = Candidate {
             ballot,
+            is_handover,
             promises: BTreeMap::new(),
+            early: None,
             asked: BTreeSet::from([common.config.node]),
             chosen: Slot(0),
             applied: Slot(0),
@@ -226,15 +240,17 @@ impl Candidate {
 
     fn send_prepare(&self, node: NodeId, cx: &mut Context<'_>) {
         let config = &cx.common.config;
+        if let Some(early) = self.early.as_ref().filter(|_| node != config.node) {
+            return cx.send(node, PaxosMessage::Prepare(early.clone()));
+        }
         let own = self.promises.get(&config.node).filter(|partial| partial.is_complete);
         let (accepted, length, chosen) = match own {
             Some(PartialPromise { promise, .. }) => (promise.accepted, promise.length, promise.chosen),
             None => (Ballot::default(), Slot(0), Slot(0)),
         };
-        let reached = own.filter(|own| !own.promise.maybe_truncated).map(|own| own.promise.reached);
         let ballot = self.ballot;
         let incarnation = config.incarnation;
-        let prepare = Prepare { ballot, accepted, length, chosen, incarnation, reached, request_number: 0 };
+        let prepare = Prepare { ballot, accepted, length, chosen, incarnation, request_number: 0 };
         cx.send(node, PaxosMessage::Prepare(prepare));
     }
 
@@ -275,9 +291,18 @@ impl Candidate {
     /// promise. Another ballot would only queue behind this one.
     fn prolong(&mut self, common: &Common) {
         self.until = self.since + Span(common.election_timeout().0 * 2);
-        let is_writing = self.asked_at.is_none() && common.ballots.promised == self.ballot;
+        let is_writing = !self.answered.contains(&common.config.node) && common.ballots.promised == self.ballot;
         if planted!(Bug::FixedElectionDeadline => false, else is_writing) && common.now < self.since + MAX_TIMEOUT {
             self.until = self.until.max(common.now + RETRY_INTERVAL);
+        }
+    }
+
+    /// Prolongs the election while bytes arrive from a node whose promise is missing, because a promise may be large.
+    pub(super) fn on_backlog(&mut self, backlog: &Backlog, common: &Common) {
+        let is_awaited = self.asked.contains(&backlog.node) && !self.answered.contains(&backlog.node);
+        let is_recent = common.now.since(self.since) < MAX_EXCUSED_SILENCE;
+        if backlog.direction == Direction::Inbound && is_awaited && is_recent {
+            self.until = self.until.max(common.now + common.election_timeout());
         }
     }
 
@@ -291,6 +316,16 @@ impl Candidate {
         nodes.retain(|node| self.asked.insert(*node));
         for node in nodes {
             self.send_prepare(node, cx);
+        }
+    }
+
+    /// Asks the others while the local replica still writes its promise, so that all disks work at the same time.
+    /// Not in a handover: if this disk proves slow or hung, the old leader should stay in office meanwhile.
+    pub(super) fn on_early_prepare(&mut self, prepare: Prepare, cx: &mut Context<'_>) {
+        if prepare.ballot == self.ballot && self.promises.is_empty() && !self.is_handover {
+            self.early = Some(prepare);
+            self.asked_at = Some(cx.common.now);
+            self.ask_voters(cx);
         }
     }
 

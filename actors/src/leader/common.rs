@@ -84,7 +84,10 @@ pub(super) enum PhaseChange {
     },
     /// Ask whether others have lost the leader, too.
     PreVote,
-    Campaign,
+    /// Start an election: after a pre-vote, or for a handover, because the leader has asked for it.
+    Campaign {
+        is_handover: bool,
+    },
     Lead(Box<ElectionResult>),
 }
 

@@ -93,7 +93,7 @@ impl PreVote {
         }
         // Responses to a pre-vote do not outweigh several elections without a quorum.
         common.no_quorum &= common.backoff.is_active();
-        PhaseChange::Campaign
+        PhaseChange::Campaign { is_handover: false }
     }
 
     /// Ends a pre-vote that has not led to an election.
@@ -202,7 +202,7 @@ impl Context<'_> {
         for (peer, round_trip) in common.round_trips.averages() {
             common.response_times.on_promise(peer, round_trip);
         }
-        PhaseChange::Campaign
+        PhaseChange::Campaign { is_handover: true }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::role::Backlog;
 
 /// The longest silence that a backlog excuses, so that a trickle cannot keep a useless leader in office. The largest
 /// entry takes 34 s to reach two followers through one link of 2 Mbit/s.
-const MAX_EXCUSED_SILENCE: Span = Span::from_millis(40_000);
+pub(super) const MAX_EXCUSED_SILENCE: Span = Span::from_millis(40_000);
 /// How long each replica in the succession waits for the previous one, in addition to the round trip between them.
 /// Without that, it would campaign before the other's `Prepare` arrives, and win with a higher ballot.
 const SUCCESSION_STEP: Span = Span::from_millis(60);

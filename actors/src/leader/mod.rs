@@ -284,7 +284,7 @@ impl Leader {
                     }
                     PhaseChange::Stay
                 }
-                PhaseChange::PreVote | PhaseChange::Campaign if is_quarantined => cx.stand_by(),
+                PhaseChange::PreVote | PhaseChange::Campaign { .. } if is_quarantined => cx.stand_by(),
                 PhaseChange::PreVote if !cx.common.may_campaign() => cx.stand_by(),
                 PhaseChange::PreVote => {
                     let pre_vote = PreVote::start(&mut cx);
@@ -292,8 +292,8 @@ impl Leader {
                     *state = LeaderState::PreVote(pre_vote);
                     next
                 }
-                PhaseChange::Campaign => {
-                    if let Some(candidate) = Candidate::campaign(&mut cx) {
+                PhaseChange::Campaign { is_handover } => {
+                    if let Some(candidate) = Candidate::campaign(is_handover, &mut cx) {
                         *state = LeaderState::Candidate(Box::new(candidate));
                     }
                     PhaseChange::Stay
@@ -424,6 +424,11 @@ impl Leader {
         match message {
             LocalMessage::HeartbeatSeen(heard) => return self.on_heartbeat_seen(heard, effects),
             LocalMessage::Promised(ballot) => return self.on_promised(ballot, effects),
+            LocalMessage::EarlyPrepare(prepare) => {
+                if let (LeaderState::Candidate(candidate), mut cx) = self.split(effects) {
+                    candidate.on_early_prepare(prepare, &mut cx);
+                }
+            }
             LocalMessage::Members(members) => return self.on_members(members, effects),
             LocalMessage::Remembered(rows) => self.common.forks.peer_progress = rows.into(),
             LocalMessage::AwaitsGroups(awaits) => {
@@ -580,7 +585,10 @@ impl Leader {
         match state {
             LeaderState::Following { until } => cx.on_backlog(backlog, *until),
             LeaderState::PreVote(_) => cx.on_backlog(backlog, cx.common.now),
-            LeaderState::Candidate(_) => PhaseChange::Stay,
+            LeaderState::Candidate(candidate) => {
+                candidate.on_backlog(backlog, cx.common);
+                PhaseChange::Stay
+            }
             LeaderState::Leading(leading) => {
                 leading.on_backlog(backlog, cx.common);
                 PhaseChange::Stay

@@ -9,7 +9,7 @@ use crate::role::Effects;
 impl Leader {
     /// Changes the phase. If that begins an election, the candidate needs no quorum to win it.
     pub(super) fn enter_as_appointed(&mut self, next: PhaseChange, effects: &mut Effects) -> PhaseChange {
-        let campaigns = matches!(next, PhaseChange::Campaign);
+        let campaigns = matches!(next, PhaseChange::Campaign { .. });
         self.enter(next, effects);
         if campaigns && let LeaderState::Candidate(candidate) = &mut self.state {
             candidate.is_appointed = true;

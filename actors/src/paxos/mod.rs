@@ -21,11 +21,11 @@
 //!
 //! # The protocol
 //!
-//! **Phase 1.** A candidate persists a new ballot at its own replica, then sends [`Prepare`] to all. A replica that has
-//! promised no higher ballot persists its promise and responds with [`Promise`]: its accepted ballot, its lengths, and
-//! its entries after the chosen prefix. With promises from a majority, the candidate adopts the log with the highest
-//! (accepted ballot, length). If another replica knows of a longer chosen prefix, the candidate first fetches the
-//! missing entries unchanged; it never proposes anything at those positions.
+//! **Phase 1.** A candidate sends [`Prepare`] with a new ballot to all, beginning with its own replica. A replica that
+//! has promised no higher ballot persists its promise and responds with [`Promise`]: its accepted ballot, its lengths,
+//! and its entries after the chosen prefix. With promises from a majority, including its own, the candidate adopts the
+//! log with the highest (accepted ballot, length). If another replica knows of a longer chosen prefix, the candidate
+//! first fetches the missing entries unchanged; it never proposes anything at those positions.
 //!
 //! **Synchronise.** The leader first makes each follower's log identical to its own, starting at the follower's chosen
 //! length: [`Synchronise`]. This happens once per ballot and follower, and one durable record makes it atomic: it
@@ -44,8 +44,8 @@
 //!
 //! - *Within a ballot* there is one leader, and its log only grows. Synchronisation sets a replica to exactly that log,
 //!   and later entries extend it without gaps, so all logs accepted under one ballot are prefixes of one sequence. No
-//!   leader continues a ballot after a restart (a candidate always takes a new, higher round), so a ballot never has
-//!   two sequences.
+//!   leader continues a ballot after a restart, so a ballot never has two sequences: other replicas only see a ballot
+//!   whose round is at most one above the promise on the candidate's disk, and a new process begins two above it.
 //! - *Across ballots*, by induction. The leader of *b' > b* has promises from a majority. One of these replicas, *R*,
 //!   is in the majority that accepted *s* under *b*. *R* accepted before it promised, since it would have refused
 //!   afterwards; so its promise shows an accepted ballot of at least *b*. The leader adopts the log with the highest
@@ -241,6 +241,15 @@ pub(crate) fn can_apply(peer: NodeId, entries: &[Bytes], known: u8, effects: &mu
         None => effects.notice(Event::IgnoreMalformed, format!("{peer} sends bytes that are not a valid entry")),
     }
     false
+}
+
+/// The round that a promise on disk reserves: the next one. A candidate may use it before its new promise is on disk,
+/// because a process that recovers the old promise skips it. A disk without a promise reserves nothing.
+///
+/// For example, after promising 4.r2, the replica r1 may ask others for 5.r1 at once. If it crashes, it goes on with
+/// 6.r1.
+pub(crate) fn reserved_round(promise: Ballot) -> Option<u64> {
+    (promise != Ballot::default()).then(|| promise.round.saturating_add(1))
 }
 
 /// Whether the leaders' first entries among `entries` have ascending ballots, from `after` (the last one before them)

@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use crate::paxos::horizon::BallotHorizon;
 use crate::paxos::window::LogWindow;
-use crate::paxos::{are_leaders_in_order, can_apply, split_into_parts};
+use crate::paxos::{are_leaders_in_order, can_apply, reserved_round, split_into_parts};
 use crate::role::{Effects, Event, LocalMessage};
 use drachma_protocol::delay::DelayEstimate;
 use drachma_protocol::durable::PersistToken;
@@ -44,7 +44,10 @@ const RETRY_FLOOR: Span = Span::from_millis(20);
 /// ignores requests for entries that are still on their way.
 const RETRY_LIMIT: Span = Span::from_millis(1_000);
 /// Maximum number of entries kept that arrive too early: the leader's window, plus some that are chosen already.
-const EARLY_SLOTS: usize = 16;
+const EARLY_SLOTS: usize = 40;
+/// The time in microseconds that a link of 2 Mbit/s needs for a byte. A promise is not repeated sooner than that link
+/// would deliver its entries.
+const SLOW_LINK_MICROS_PER_BYTE: u64 = 4;
 /// Bytes of entries kept in memory for applying while catching up. Further entries are read back from the disk.
 const KEEP_BYTES: usize = 4 * 1024 * 1024;
 
@@ -56,6 +59,8 @@ pub(super) struct Acceptor {
     promise: Ballot,
     // The token of the promise's record, until that is on disk.
     unwritten_promise: Option<PersistToken>,
+    // Until when the entries that were last sent with this promise may be on their way.
+    promise_in_flight_until: Time,
     horizon: BallotHorizon,
     accepted: Ballot,
     log: LogWindow,
@@ -121,6 +126,7 @@ impl Acceptor {
         Acceptor {
             promise: recovered.promise,
             unwritten_promise: None,
+            promise_in_flight_until: Time(0),
             horizon: BallotHorizon::default(),
             accepted: recovered.accepted,
             reached: recovered.reached,
@@ -236,12 +242,35 @@ impl Acceptor {
             return Vote::PromisedBefore;
         }
         assert!(ballot > self.promise, "promises are not taken back");
+        let may_ask_early = node == cx.common.config.node && self.may_ask_early(ballot);
         self.promise = ballot;
+        self.promise_in_flight_until = Time(0);
         self.sync = None;
         planted!(Bug::PromiseNotWritten => (), else self.persist(vec![WalRecord::Promise(ballot)], cx.effects));
         self.unwritten_promise = self.disk.last_unwritten();
         cx.effects.send_local(RoleKind::Leader, LocalMessage::Promised(ballot));
+        if may_ask_early {
+            let prepare = Prepare {
+                ballot,
+                accepted: self.accepted,
+                length: self.log.length(),
+                chosen: self.log.chosen(),
+                incarnation: cx.common.config.incarnation,
+                request_number: 0,
+            };
+            cx.effects.send_local(RoleKind::Leader, LocalMessage::EarlyPrepare(prepare));
+        }
         Vote::Promised
+    }
+
+    /// Whether other replicas may see this node's new ballot before it is on disk.
+    ///
+    /// The promise on disk must reserve its round. And a leader must have checked that the disk is no old copy, because
+    /// the others would then wait for a candidate that cannot win. A hung disk makes them wait once: its next ballot is
+    /// not reserved.
+    fn may_ask_early(&self, ballot: Ballot) -> bool {
+        let is_reserved = self.unwritten_promise.is_none() && reserved_round(self.promise) == Some(ballot.round);
+        is_reserved && self.synchronised
     }
 
     /// Responds to a candidate whose ballot is promised, once the promise is on disk.
@@ -267,6 +296,13 @@ impl Acceptor {
         let better = (self.accepted, length) > (prepare.accepted, prepare.length);
         let entries =
             if better && start < length { self.log.entries_from(start, length, usize::MAX) } else { Vec::new() };
+        if node != cx.common.config.node && !entries.is_empty() {
+            if cx.common.now < self.promise_in_flight_until {
+                return;
+            }
+            let bytes: usize = entries.iter().map(Bytes::len).sum();
+            self.promise_in_flight_until = cx.common.now + Span(bytes as u64 * SLOW_LINK_MICROS_PER_BYTE);
+        }
         let parts = split_into_parts(&entries);
         let count = parts.len();
         let mut at = start;

@@ -13,6 +13,7 @@ use drachma_protocol::message::client::{RefusalReason, Refused};
 use drachma_protocol::message::command::{BundleEnd, Command};
 use drachma_protocol::message::cut::CutCall;
 use drachma_protocol::message::moves::{Departure, PieceRequest, PieceResponse};
+use drachma_protocol::message::paxos::Prepare;
 use drachma_protocol::model::{Grant, Members, Operation, Subject};
 use drachma_protocol::placement::account_locations::MovedAccountList;
 use drachma_protocol::placement::catalog::CatalogResult;
@@ -30,6 +31,9 @@ pub enum LocalMessage {
     Serve(Serve),
     /// Replica to leader: this replica has promised a candidate's ballot, or another node has asked for that again.
     Promised(Ballot),
+    /// Replica to leader: the promise of its own ballot is not on disk yet, but the others may be asked already, with
+    /// this request.
+    EarlyPrepare(Prepare),
     /// Replica to leader: the members of the group, once they are known and whenever they change.
     Members(MembersApplied),
     /// Leader to all other roles: this node does not lead.
@@ -92,6 +96,7 @@ kinds!(
     HeartbeatSeen,
     Serve,
     Promised,
+    EarlyPrepare,
     Members,
     Follow,
     Propose,

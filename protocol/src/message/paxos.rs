@@ -149,7 +149,7 @@ wire_struct!(PreVoteReply { round, lost, ballot });
 /// Phase 1: asks a replica to accept nothing below this ballot, and to report what it has accepted.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Prepare {
-    /// The candidate's ballot, durable at the candidate.
+    /// The candidate's ballot. Its disk ensures that no later process of the candidate uses it.
     pub ballot: Ballot,
     /// The ballot under which the candidate's log was last accepted.
     pub accepted: Ballot,
@@ -159,14 +159,11 @@ pub struct Prepare {
     pub chosen: Slot,
     /// The id of the candidate's replica.
     pub incarnation: Incarnation,
-    /// The greatest length at which the candidate's log was accepted under that ballot. A length smaller than the
-    /// acknowledged one reveals an old copy of a disk. `None` if the log may be truncated.
-    pub reached: Option<Slot>,
     /// The number of the leader's request. A process that answers a request made after another process of the replica
     /// had answered must have started later.
     pub request_number: u64,
 }
-wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, reached, request_number });
+wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, request_number });
 
 /// The response to [`Prepare`], with the end of the replica's log, possibly in parts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -435,7 +432,8 @@ pub struct FetchChosen {
     pub from: Slot,
     /// The requester's chosen entries. A replica whose log contradicts them does not respond.
     pub mark: Option<LogMark>,
-    /// Maximum size of the response in bytes. It has at least one entry, however large.
+    /// Maximum size of the response in bytes. It has at least one entry, however large, unless this is 0: then it
+    /// only has the chosen length.
     pub bytes: u64,
 }
 wire_struct!(FetchChosen { from, mark, bytes });

@@ -512,6 +512,7 @@ fn of_local(message: &LocalMessage) -> Description {
         }
         LocalMessage::Serve(serve) => return Description::new(format!("with ballot {}", serve.ballot)),
         LocalMessage::Promised(ballot) => return Description::new(ballot),
+        LocalMessage::EarlyPrepare(prepare) => return Description::new(prepare.ballot),
         LocalMessage::Follow(follow) => {
             return Description::new(follow.leader.map_or("leader unknown".to_owned(), |leader| leader.to_string()));
         }

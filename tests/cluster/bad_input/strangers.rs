@@ -33,11 +33,10 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
     let accepted = ballot;
     let length = slot;
     let chosen = Slot(slot.0 + 1);
-    let reached = Some(slot);
     let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
     let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
     let forged = entry(EntryContent::Commands(Vec::new()));
-    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, request_number: 0 };
+    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, request_number: 0 };
     let higher = Ballot { round: 1_000, ..ballot };
     let succession = Vec::new();
     let acknowledged = Vec::new();
@@ -57,7 +56,10 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         ("an entry that cannot be applied", learn(entry(EntryContent::LeaderStart(start)))),
         ("an entry that was not chosen", learn(forged.clone())),
         ("an entry under the leader's ballot", PaxosMessage::Accept(Accept { ballot, slot, chosen, entry: forged })),
-        ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
+        (
+            "a refusal",
+            PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached: Some(slot) }),
+        ),
         ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
     ];
     let txn = TxnId::from(&transfer(7, 1001, 1, 1_000_000));

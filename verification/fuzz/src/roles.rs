@@ -255,7 +255,6 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
             PaxosMessage::ReadIndexReply(ReadIndexReply { request: question, chosen })
         }
         (false, 0) => {
-            let reached = draw.once_in(2).then_some(start);
             let question = u64::from(draw.below(4));
             PaxosMessage::Prepare(Prepare {
                 ballot,
@@ -263,7 +262,6 @@ fn paxos_message(world: &World, draw: &mut FuzzInput<'_>, node: NodeId, to: Role
                 length: slot,
                 chosen,
                 incarnation,
-                reached,
                 request_number: question,
             })
         }

@@ -265,7 +265,6 @@ mod tests {
                 length: Slot(0),
                 chosen: Slot(0),
                 incarnation: config.incarnation,
-                reached: None,
                 request_number: 0,
             };
             let mut replica = Replica::new(config, RecoveredLog { start, chosen: start, ..RecoveredLog::default() });

@@ -224,7 +224,6 @@ mod tests {
             length: Slot(0),
             chosen: Slot(0),
             incarnation: lone_config().incarnation,
-            reached: None,
             request_number: 0,
         };
         let from = Address { node: NodeId(1), group: G1, role: RoleKind::Leader };

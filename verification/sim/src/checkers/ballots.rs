@@ -36,7 +36,7 @@ struct ReplicaBallots {
     written: BallotPair,
     durable: BallotPair,
     pending: VecDeque<(PersistToken, BallotPair)>,
-    // The greatest promise that it has lost by restarting with an older copy of its disk.
+    // The greatest ballot that it may have used, and has forgotten by restarting with an older copy of its disk.
     forgotten: Option<Ballot>,
 }
 
@@ -111,7 +111,8 @@ impl Checker for Ballots {
         let written = disk.written;
         disk.written = found;
         disk.durable = found;
-        disk.forgotten = disk.forgotten.max((found.promise < durable.promise).then_some(durable.promise));
+        let reserved = Ballot { round: durable.promise.round.saturating_add(1), replica: ReplicaId(u32::MAX) };
+        disk.forgotten = disk.forgotten.max((found.promise < durable.promise).then_some(reserved));
         let is_new_incarnation =
             std::mem::replace(&mut disk.incarnation, recovered.incarnation) != recovered.incarnation;
         if damaged || is_new_incarnation {
@@ -149,7 +150,7 @@ impl Checker for Ballots {
         let node = sent.from.node;
         let group = sent.from.group;
         match (sent.from.role, message) {
-            // Asking its own replica is how a ballot becomes durable; no other replica knows it before.
+            // Asking its own replica is how a ballot becomes durable.
             (RoleKind::Leader, PaxosMessage::Prepare(_)) if sent.to.node == node => Ok(()),
             // A new replica has forgotten its ballots, but no replica that knows the members accepts it.
             (RoleKind::Leader, PaxosMessage::Prepare(prepare))
@@ -164,8 +165,10 @@ impl Checker for Ballots {
                 if self.disks.get(&(node, group)).is_none_or(|disk| Some(ballot) > disk.forgotten) {
                     self.check_leader(node, group, ballot)?;
                 }
+                // What matters is that no later process uses the ballot, which `check_leader` verifies. A new process
+                // skips the round after the promise on its disk, so that one need not be durable yet.
                 self.check_against_disk(node, group, "asks others to promise", ballot, |disk| {
-                    disk.durable.promise >= ballot
+                    ballot.round <= disk.durable.promise.round.saturating_add(1)
                 })
             }
             (RoleKind::Leader, PaxosMessage::Synchronise(message)) => self.check_leader(node, group, message.ballot),

@@ -163,7 +163,6 @@ impl Replication {
             length: self.log.length(),
             chosen: self.log.chosen(),
             incarnation: cx.common.config.incarnation,
-            reached: Some(self.log.length()),
             request_number: self.followers.next_request(),
         };
         cx.send(node, PaxosMessage::Prepare(prepare));

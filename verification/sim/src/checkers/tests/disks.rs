@@ -237,8 +237,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         let slot = Slot(0);
         let incarnation = Incarnation(0xd1_0001);
         let ballot = ballot(3, 1);
-        let reached = Some(slot);
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: 0 };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, request_number: 0 };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
         disks.failing_checkers()
     };
@@ -298,8 +297,7 @@ fn a_rolled_back_replica_may_reuse_its_ballot_to_campaign_but_not_to_lead() {
         let slot = Slot(0);
         let incarnation = Incarnation(0xd1_0001);
         let ballot = ballot(3, 1);
-        let reached = Some(slot);
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, request_number: 0 };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, request_number: 0 };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });
         disks.failing_checkers()
     };
