@@ -8,7 +8,7 @@ use crate::draw::{between, pick};
 use crate::network::{Endpoint, Network};
 
 /// The percentage of the seeds that are slow without the option `delays=1`.
-pub const SLOW_SEEDS_PERCENT: u64 = 0;
+pub const SLOW_SEEDS_PERCENT: u64 = 10;
 /// The commits for which a simulated client waits: a transaction across groups takes four in sequence.
 const PATIENCE: u64 = 6;
 /// The size of a large entry, or of what is queued before a message, in bytes.
