@@ -120,6 +120,9 @@ pub(super) fn all(
     let mut found = Findings { group: None, all: Vec::new() };
     check_node(health, &mut found);
     check_slow_links(health, views, &mut found);
+    if let Some(zone) = map.preferred_zones().iter().find(|zone| !map.has_zone(zone)) {
+        found.add(&kinds::EMPTY_LEADER_ZONE, format!("leader_zones names `{zone}`, but no node is in that zone"));
+    }
     check_placement(node, map, health, views, &mut found);
     let silent = GroupView::default();
     let capacity = health.settings.capacity(sharing_groups(map, Some(node)));

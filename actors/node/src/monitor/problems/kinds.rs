@@ -101,6 +101,7 @@ kinds! {
     LOG_LINES_LOST: "node_warning", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
     DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow docs/operations/runbook.md#duplicate_id";
     MAP_UNVERIFIED: "config_stale", Warning, logged_after(0), "if `drachma group member list` agrees with PEER, run `drachma node sync NODE --from PEER`; otherwise revoke the certificate of PEER";
+    EMPTY_LEADER_ZONE: "node_warning", Warning, shown_after(10), "correct it with `drachma cluster placement set leader_zones=ZONES`";
     REPLICA_KEPT: "node_warning", Warning, logged_after(0), "read docs/operations/runbook.md#check-a-node before you delete the directory that the log of NODE names";
     ERASURE_STALLED: "erasure_stalled", Warning, shown_after(10), "resolve the other problems of NODE, and follow docs/operations/runbook.md#stuck";
     UNREADABLE_CHANGE: "unreadable_change", Warning, logged_after(0), "run `drachma cluster audit`, and follow docs/operations/runbook.md#unreadable_change";

@@ -9,6 +9,7 @@ use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::LinkStatus;
 use drachma_protocol::message::operator::{ClockStatus, ClocksStatus, LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
+use drachma_protocol::placement::cluster::ClusterOrder;
 use drachma_protocol::placement::event::{ClusterEventKind, EventAuthor, EventState};
 use drachma_protocol::time::Date;
 
@@ -390,6 +391,14 @@ fn the_causes_of_a_kind_have_their_own_texts_and_delays_but_one_series() {
     let text = MetricsSnapshot { node: NodeId(1), problems, ..Default::default() }.into_text();
     let series: Vec<&str> = text.lines().filter(|line| line.starts_with("drachma_problem")).collect();
     assert_eq!(series, [r#"drachma_problem{kind="node_warning",impact="warning",node="n1"} 1.0"#]);
+}
+
+#[test]
+fn a_preferred_zone_without_a_node_is_a_warning() {
+    let mut map = map(&[(1, "a:1".to_owned())], &[]);
+    map.order(ClusterOrder::PreferZones(map.next_leader_zones(vec!["typo".to_owned()])));
+    let found = find::all(NodeId(1), &map, &NodeHealth::default(), &Default::default());
+    assert!(found.iter().any(|problem| problem.text.contains("`typo`")));
 }
 
 #[test]
