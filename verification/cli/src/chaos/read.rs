@@ -358,6 +358,9 @@ impl Reader<'_> {
                 },
             },
             [] => self.error_at(written.span(), format!("`{key}` is empty")),
+            words if words.iter().any(|word| word.starts_with(ZONE)) => {
+                self.error_at(written.span(), "a list can only name nodes; write one step for each zone")
+            }
             words => {
                 words.iter().map(|word| self.node(written, word)).collect::<Result<_, _>>().map(NodeSelector::Nodes)
             }
