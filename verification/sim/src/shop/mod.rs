@@ -410,7 +410,8 @@ impl Shop {
     fn answer(&mut self, now: u64, call: usize, answer: Result<DriverResponse, Error>, history: &mut History) {
         let Some(running) = self.calls.get_mut(&call) else { return };
         match &answer {
-            Ok(DriverResponse::Accounts(found)) => {
+            // A replica that lags may lack an account, and no sweep is planned from it.
+            Ok(DriverResponse::Accounts(found)) if !running.reads_locally => {
                 history.calls[call].read.extend(found.iter().flatten());
                 history.calls[call].misses_account |= found.contains(&None);
             }
