@@ -92,8 +92,9 @@ impl Candidate {
         self.retry_at.min(self.until)
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
-        self.is_waiting
+    /// Whether it waits for a majority to answer, or for the end of the wait after a start.
+    pub(super) fn is_waiting(&self, common: &Common) -> bool {
+        self.is_waiting || !common.majority().is_quorum(self.answered.len())
     }
 
     /// The end of the wait for slow voters, which applies if the quorum includes a replica that has just started.
@@ -261,8 +262,7 @@ impl Candidate {
         }
         if now >= self.until {
             cx.effects.timer(Timer::LeaderCandidacyEnd);
-            let sent = self.asked_at.unwrap_or(self.since);
-            cx.common.response_times.on_expired(ElectionRequest::Prepare(self.ballot), sent, self.answered.clone());
+            self.expect_late_promises(cx.common);
             cx.effects.trace(Event::ElectionFailed, || format!("{} promises", self.promises.len()));
             cx.common.no_quorum = !cx.common.majority().is_quorum(self.complete_promises().count());
             return PhaseChange::Follow { until: cx.common.back_off(), notify: true };
@@ -285,6 +285,12 @@ impl Candidate {
             }
         }
         PhaseChange::Stay
+    }
+
+    /// Lets the promises that arrive after the end of this candidacy show how long the next one must last.
+    fn expect_late_promises(&self, common: &mut Common) {
+        let sent = self.asked_at.unwrap_or(self.since);
+        common.response_times.on_expired(ElectionRequest::Prepare(self.ballot), sent, self.answered.clone());
     }
 
     /// Moves the deadline if the replicas have proved slower since it was set, or if the local one is still writing its
@@ -388,7 +394,11 @@ impl Candidate {
             return PhaseChange::Stay; // Its later promises cannot elect a leader either.
         }
         cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
-        if refused.promised > self.ballot { cx.depose(self.ballot, refused.promised) } else { PhaseChange::Stay }
+        if refused.promised <= self.ballot {
+            return PhaseChange::Stay;
+        }
+        self.expect_late_promises(cx.common);
+        cx.depose(self.ballot, refused.promised)
     }
 
     /// Handles a change of the known members. Promises of non-members do not count. `applied` is the local replica's

@@ -39,6 +39,8 @@ pub(super) struct Common {
     pub(super) horizon: BallotHorizon,
     // The current leader, as far as this role knows.
     pub(super) leader: Option<KnownLeader>,
+    // The other candidate that has last had to ask again for this node's promise.
+    pub(super) candidate: Option<HeardCandidate>,
     pub(super) failure_detector: FailureDetector,
     // Whether this role looked for a quorum and found none.
     pub(super) no_quorum: bool,
@@ -48,6 +50,13 @@ pub(super) struct Common {
     pub(super) preference: LeaderPreference,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HeardCandidate {
+    pub(super) replica: ReplicaId,
+    // Unless it asks again, it has the promise by then, or has given up.
+    pub(super) until: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

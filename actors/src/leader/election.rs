@@ -146,11 +146,19 @@ impl Context<'_> {
         PhaseChange::Follow { until: self.common.back_off(), notify: true }
     }
 
+    /// Answers a pre-vote. `leads` is whether this role leads, or is a candidate that waits for others.
+    ///
+    /// A candidate that waits for this node's disk counts like a leader, too. Otherwise the voters that have promised quickly
+    /// would depose each other again and again before the slow ones' promises arrive.
     pub(super) fn on_pre_vote(&mut self, node: NodeId, request: &PreVoteRequest, leads: bool) {
         if self.common.leader.is_some_and(|leader| leader.node == node) {
             self.common.failure_detector.on_leader_resigned();
         }
-        let lost = !leads && self.common.has_lost_leader();
+        let common = &*self.common;
+        let hears_rival = common.candidate.is_some_and(|candidate| {
+            common.now < candidate.until && common.membership.node(candidate.replica) != Some(node)
+        });
+        let lost = !leads && !hears_rival && common.has_lost_leader();
         let reply = PreVoteReply { round: request.round, lost, ballot: self.common.ballots.highest };
         self.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteReply(reply));
     }

@@ -46,7 +46,7 @@ use crate::role::local::{HeartbeatSeen, MembersApplied};
 use crate::role::{Backlog, Effects, Event, Input, LocalMessage, Message, ReplyQueue, Role, RoleSummary, Timer};
 use backoff::ElectionBackoff;
 use candidate::Candidate;
-use common::{Ballots, Common, Context, KnownLeader, PhaseChange};
+use common::{Ballots, Common, Context, HeardCandidate, KnownLeader, PhaseChange};
 use election::PreVote;
 use failure_detector::FailureDetector;
 use leading::{ClientCall, Leading};
@@ -148,6 +148,7 @@ impl Leader {
             ballots: Ballots { highest: config.promise, promised: config.promise },
             horizon: BallotHorizon::default(),
             leader: None,
+            candidate: None,
             failure_detector: FailureDetector::new(config.leader_timeout),
             no_quorum: false,
             backoff: ElectionBackoff::default(),
@@ -328,7 +329,7 @@ impl Leader {
         match message {
             PaxosMessage::PreVoteRequest(request) => {
                 // A rival would only have to wait, too.
-                let waits = matches!(state, LeaderState::Candidate(candidate) if candidate.is_waiting());
+                let waits = matches!(state, LeaderState::Candidate(candidate) if candidate.is_waiting(cx.common));
                 cx.on_pre_vote(node, &request, waits || matches!(state, LeaderState::Leading(_)));
                 PhaseChange::Stay
             }
@@ -510,7 +511,10 @@ impl Leader {
         }
         // A repeated request buys less time than a candidate pauses after failing, so that the others get their turn
         // if it cannot win.
-        let wait = if is_repeated { Span(common.config.leader_timeout.0 / 2) } else { common.election_timeout() };
+        let short_wait = Span(common.config.leader_timeout.0 / 2);
+        common.candidate =
+            is_repeated.then_some(HeardCandidate { replica: ballot.replica, until: common.now + short_wait });
+        let wait = if is_repeated { short_wait } else { common.election_timeout() };
         let earliest = common.now + wait;
         let mut later = || earliest + Span(common.rng.below(wait.0));
         match state {

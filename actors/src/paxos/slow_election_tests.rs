@@ -62,3 +62,16 @@ fn a_leader_whose_quorum_needs_its_successor_does_not_campaign_against_it() {
     run(&mut group, &["disk n2 go", "run 100"]);
     assert!(group.leads(N2));
 }
+
+#[test]
+fn quick_voters_do_not_depose_each_other_while_the_quorum_needs_a_slow_disk() {
+    let mut group = TestGroup::new(5);
+    run(&mut group, &["quiet", "run 300", "crash n1", "disk n4 hold", "disk n5 hold", "link n1 down"]);
+    // Both disks finish their writes every 700 ms.
+    for _ in 0..5 {
+        run(&mut group, &["run 700", "disk n4 go", "disk n5 go", "deliver", "disk n4 hold", "disk n5 hold"]);
+    }
+    let [second, third] = [N2, NodeId(3)].map(|node| group.leader_status(node));
+    assert!(group.leads(N2) || group.leads(NodeId(3)), "{second:?} {third:?}");
+    assert!(second.elections + third.elections <= 3, "{second:?} {third:?}");
+}
