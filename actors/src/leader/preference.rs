@@ -88,7 +88,8 @@ impl Common {
             // A node that has moved to another zone has other usual round trips.
             self.round_trips.retain(|node| old.zone(node).is_none_or(|zone| map.zone(node) == Some(zone)));
             if old.leader_zones != map.leader_zones {
-                self.preference.end_request();
+                // An operator's change is no flapping, so it does not wait for the rest.
+                self.preference = LeaderPreference::default();
             }
         }
         self.preference.map = Some(map);

@@ -199,6 +199,25 @@ fn a_preferred_voter_whose_disk_is_full_or_hangs_does_not_get_the_leadership() {
 }
 
 #[test]
+fn a_preferred_voter_with_a_slow_disk_gets_the_leadership_only_when_that_is_quick_again() {
+    let mut cluster = Cluster::new(ZONES, "");
+    cluster.run(&["disk n2 hold", "transfer n1 1", "run 300", "disk n2 go"]);
+    cluster.prefer("b");
+    assert_eq!(cluster.leaders(10), [1]);
+    cluster.run(&["transfer n1 2"]);
+    assert_eq!(cluster.leaders(5), [1, 2]);
+}
+
+#[test]
+fn a_change_of_the_preferred_zones_does_not_wait_for_the_rest() {
+    let mut cluster = Cluster::new(ZONES, "");
+    for (zone, leader) in [("b", 2), ("c", 3), ("a", 1), ("b", 2), ("c", 3)] {
+        cluster.prefer(zone);
+        assert_eq!(cluster.leaders(5).last(), Some(&leader));
+    }
+}
+
+#[test]
 fn slowness_that_follows_the_leader_moves_it_ever_more_seldom() {
     let mut cluster = Cluster::new(ZONES, "");
     let mut leaders = Vec::new();

@@ -52,6 +52,9 @@ pub(super) struct Follower {
     last_backlog: Time,
     // The time from a heartbeat to its response, which waits for no disk.
     pub(super) round_trip: DelayEstimate,
+    // How long it took to acknowledge the last entry that was timed, and the one that is being timed.
+    pub(super) accept_time: Option<Span>,
+    timed_entry: Option<(Slot, Time)>,
     pub(super) fitness: Fitness,
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
@@ -402,6 +405,13 @@ impl Followers {
         }
     }
 
+    /// Records that an entry is sent to the synchronised followers.
+    pub(super) fn on_proposed(&mut self, slot: Slot, now: Time) {
+        for follower in self.all.values_mut().filter(|follower| follower.synchronised) {
+            follower.timed_entry.get_or_insert((slot, now));
+        }
+    }
+
     pub(super) fn set_fitness(&mut self, fitness_of: impl Fn(NodeId) -> Fitness) {
         for (node, follower) in &mut self.all {
             follower.fitness = fitness_of(*node);
@@ -514,6 +524,9 @@ impl Followers {
         // again.
         follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
+        if let Some((_, sent_at)) = follower.timed_entry.take_if(|(slot, _)| *slot < accepted.length) {
+            follower.accept_time = Some(now.since(sent_at));
+        }
         if let Some(process) = &mut follower.process {
             process.acknowledged = process.acknowledged.max(accepted.length);
         }

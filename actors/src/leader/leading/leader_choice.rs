@@ -192,7 +192,9 @@ impl LeaderChoice {
     /// Whether a voter could take over now, and would have no reason to step down.
     fn is_ready(&self, node: NodeId, replication: &Replication, common: &Common) -> bool {
         let Some(follower) = replication.followers.responsive(common, node) else { return false };
-        let is_healthy = !follower.pressure().is_full() && follower.has_hole() == Some(false);
+        let is_healthy = !follower.pressure().is_full()
+            && follower.has_hole() == Some(false)
+            && !replication.has_slow_disk(follower, common);
         let may_lead = common.round_trips.reply(node, common.now).is_some_and(|reply| reply.may_lead);
         is_healthy && may_lead && follower.accepted >= self.chosen && check_successor(node, replication, common).is_ok()
     }

@@ -138,6 +138,8 @@ impl Leading {
             replication.followers.on_promise(&promised, cx.common);
             replication.synchronise(promised.node, promised.chosen, cx);
         }
+        let first_entry = Slot(replication.log().length().0 - 1);
+        replication.followers.on_proposed(first_entry, now);
 
         let mut leading = Leading {
             replication,

@@ -26,10 +26,10 @@ impl Replication {
             cx.effects.notice(Event::IgnoreAccepted, format!("{} of {length} from {node}", accepted.length));
             return false;
         }
-        let written = self.followers.written();
         let counts = self.followers.on_accepted(node, accepted, now);
         if counts && node == cx.common.config.node {
-            if accepted.length > written && now.since(self.written_at).0 < cx.common.config.leader_timeout.0 / 4 {
+            let took = self.followers.get(node).and_then(|own| own.accept_time);
+            if took.is_some_and(|took| took.0 < cx.common.config.leader_timeout.0 / 4) {
                 self.slow_write = Span(0);
             }
             self.written_at = now;

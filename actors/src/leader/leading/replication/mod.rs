@@ -103,6 +103,13 @@ impl Replication {
         is_in_memory && lacks <= NEAR_SLOTS && self.log.bytes_from(follower.accepted) <= NEAR_BYTES
     }
 
+    /// Whether a follower's disk is much slower than the quorum's. As a candidate, it would still be writing its own
+    /// promise when the others give up on it.
+    pub(super) fn has_slow_disk(&self, follower: &Follower, common: &Common) -> bool {
+        let usual = follower.round_trip.mean().unwrap_or_default().0 + self.commit_time.0;
+        follower.accept_time.is_some_and(|took| took.0 > usual + common.config.leader_timeout.0 / 2)
+    }
+
     /// Whether the pipeline has space for another entry.
     pub(super) fn has_capacity(&self) -> bool {
         // The local disk limits proposals like a quorum does: the same window bounds what it has not written.
@@ -124,7 +131,8 @@ impl Replication {
         }
 
         let process_nonce = self.followers.on_synchronised(node);
-        self.followers.on_resent(node, chosen..chosen.next());
+        // The follower may learn further chosen entries meanwhile, and then asks for the same from a later position.
+        self.followers.on_resent(node, chosen..chosen.max(self.log.length()).next());
         let from = chosen.min(self.log.length());
         let entries = self.log.entries_from(from, self.log.length(), usize::MAX);
         let parts = split_into_parts(&entries);

@@ -43,6 +43,7 @@ impl Replication {
 
         self.log.append(entry.clone());
         self.timed_entry.get_or_insert((slot, now));
+        self.followers.on_proposed(slot, now);
         // A window of one entry is meant to turn pipelining off.
         if self.in_flight() >= self.window_slots && self.window_slots > 1 {
             self.pacer.on_full(self.commit_time, now);
