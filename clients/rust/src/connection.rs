@@ -114,6 +114,7 @@ pub(crate) struct Connection {
     version: u8,
     // The time to allow for the network's round trip.
     network_time: Duration,
+    opened_at: Instant,
     in_flight: Mutex<InFlight>,
     // Signals that the outbox is not empty.
     outbox: Notify,
@@ -177,6 +178,7 @@ impl Connection {
         Connection {
             version,
             network_time: round_trip * 3 / 2,
+            opened_at: Instant::now(),
             in_flight: Mutex::new(in_flight),
             outbox: Notify::new(),
             abandoned: Notify::new(),
@@ -280,8 +282,11 @@ impl Connection {
         let mut in_flight = self.in_flight();
         let limit = (BROKEN_TIMEOUT + self.network_time).max(usual_wait) + in_flight.sending_time();
         let is_overdue = in_flight.pinged_since.is_some_and(|since| since.elapsed() >= limit);
-        // A new connection gets the longer timeout, in case its predecessor was only slow.
-        if is_overdue && in_flight.responses > 0 && !in_flight.is_receiving() {
+        // A new connection gets the longer timeout, in case its predecessor was only slow. One that was opened in
+        // advance is not new, although it may never have been used.
+        let is_new = in_flight.responses == 0
+            && in_flight.pinged_since.is_some_and(|since| since < self.opened_at + SILENCE_TIMEOUT);
+        if is_overdue && !is_new && !in_flight.is_receiving() {
             in_flight.is_broken = true;
             self.abandoned.notify_one();
         }

@@ -56,6 +56,9 @@ const NO_DEADLINE: Duration = Duration::from_secs(10);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum pause between rounds of asking the other nodes, while one has not responded.
 const MAX_HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// The longest silence of a node before the others are asked to name its successor. That sends no copy of a request, so
+/// it need not wait for a latency that may have been measured while the network was slow.
+const MAX_WATCH_DELAY: Duration = Duration::from_millis(250);
 /// With pauses this long, the result `Retry` is not due to a handover, but to a group that does not respond to its
 /// coordinator.
 const MAX_HANDOVER_PAUSE: Duration = Duration::from_millis(50);
@@ -491,7 +494,7 @@ impl<'a> RetryLoop<'a> {
         let ping_at = last.started_at + self.ping_interval;
         self.has_waited = true;
         // After `ping_at`, a quiet connection is normal until a ping has no response.
-        if (last.pinged || now < ping_at) && last.silent_for() >= self.hedge_delay {
+        if (last.pinged || now < ping_at) && last.silent_for() >= self.hedge_delay.min(MAX_WATCH_DELAY) {
             self.router.watch_for_successor(self.group, last.node, last.started_at);
         }
 
