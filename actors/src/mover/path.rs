@@ -60,12 +60,6 @@ impl Path {
         self.capacity = if has_queue { used.saturating_sub(1) } else { self.capacity.max(used + 1) };
     }
 
-    /// Doubles the timeout until the next measurement. A piece that was sent again gives none, so a timeout that is too
-    /// short would otherwise stay so.
-    pub(super) fn on_resent(&mut self) {
-        self.trip.back_off();
-    }
-
     fn record(&mut self, took: Span) {
         self.trip.record(took);
         self.shortest_trip = Some(self.shortest_trip.unwrap_or(MAX_TIMEOUT).min(took));

@@ -359,10 +359,6 @@ impl CopyStream {
 
         // The response to a probe shows no progress, so the pieces in flight were lost.
         if new == 0 {
-            // Only once for each piece, so that a lossy link does not double the timeout again and again.
-            if self.unacknowledged.iter().any(|sent| sent.at.is_some()) {
-                self.path.on_resent();
-            }
             for SentPiece { piece, at } in &mut self.unacknowledged {
                 *at = None;
                 cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
