@@ -246,8 +246,8 @@ pub(crate) fn can_apply(peer: NodeId, entries: &[Bytes], known: u8, effects: &mu
 /// The round that a promise on disk reserves: the next one. A candidate may use it before its new promise is on disk,
 /// because a process that recovers the old promise skips it. A disk without a promise reserves nothing.
 ///
-/// For example, after promising 4.r2, the replica r1 may ask others for 5.r1 at once. If it crashes, it goes on with
-/// 6.r1.
+/// For example, after promising 4.r2, the replica r1 may ask others for 5.r1 at once. After a crash, its next ballot
+/// is 6.r1.
 pub(crate) fn reserved_round(promise: Ballot) -> Option<u64> {
     (promise != Ballot::default()).then(|| promise.round.saturating_add(1))
 }
