@@ -148,7 +148,15 @@ fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>
 fn report_disk_full(stream: StreamId, cx: &mut Context<'_>) {
     let target = cx.shared.me.group;
     let history = HistoryCursor::default();
-    let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull, refusal: None };
+    let progress = CopyProgress {
+        stream,
+        target,
+        pieces: 0,
+        history,
+        state: CopyState::DiskFull,
+        refusal: None,
+        offered_at: None,
+    };
     respond_to_source(stream.id.source, MoveMessage::Progress(progress), cx);
 }
 

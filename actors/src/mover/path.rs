@@ -23,35 +23,22 @@ const RATE_PER_PIECE: u64 = 16 << 20;
 /// A trip that exceeds one and a half times the shortest by this much shrinks the window. Payments wait in the same
 /// queues.
 const TARGET_DELAY: Span = Span::from_millis(100);
-/// Maximum timeout before the first measurement, because the target may have been down instead of far away.
-const FIRST_TIMEOUT_LIMIT: Span = Span::from_millis(2_000);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
     trip: DelayEstimate,
     shortest_trip: Option<Span>,
-    /// How long the first response took, if the offer was repeated. Responses to the other copies may follow for as long.
-    first_wait: Span,
     /// The pieces that the path holds without a queue.
     capacity: u64,
 }
 
 impl Default for Path {
     fn default() -> Path {
-        Path { trip: DelayEstimate::default(), shortest_trip: None, first_wait: Span(0), capacity: FIRST_PATH_PIECES }
+        Path { trip: DelayEstimate::default(), shortest_trip: None, capacity: FIRST_PATH_PIECES }
     }
 }
 
 impl Path {
-    /// Records the time from the first offer to the first response.
-    pub(super) fn on_first_response(&mut self, took: Span, was_repeated: bool) {
-        if was_repeated {
-            self.first_wait = took;
-        } else {
-            self.record(took);
-        }
-    }
-
     /// Records the trip of a piece that was sent once.
     pub(super) fn on_acknowledged(&mut self, took: Span, bytes_per_second: u64) {
         self.record(took);
@@ -60,10 +47,10 @@ impl Path {
         self.capacity = if has_queue { used.saturating_sub(1) } else { self.capacity.max(used + 1) };
     }
 
-    fn record(&mut self, took: Span) {
+    /// Records the trip of an offer or a piece.
+    pub(super) fn record(&mut self, took: Span) {
         self.trip.record(took);
         self.shortest_trip = Some(self.shortest_trip.unwrap_or(MAX_TIMEOUT).min(took));
-        self.first_wait = Span(0);
     }
 
     /// The least time for this many trips; zero before the first measurement.
@@ -73,7 +60,7 @@ impl Path {
 
     /// How long to wait for a response before asking for it.
     pub(super) fn timeout(&self, floor: Span) -> Span {
-        self.trip.timeout(floor).max(Span(self.first_wait.0.saturating_mul(2)).min(FIRST_TIMEOUT_LIMIT))
+        self.trip.timeout(floor)
     }
 
     /// The pieces that this rate sends in one and a half trips, as far as the path holds them.

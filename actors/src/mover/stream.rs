@@ -1,7 +1,8 @@
 //! Streams a shard's pieces to the target, with rate limiting, rounds and retransmission.
 //!
 //! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has,
-//! so the response shows which are missing.
+//! so the response shows which of the earlier ones are missing. It repeats the time of the offer, because it says nothing
+//! about pieces that were sent later.
 
 use std::collections::VecDeque;
 
@@ -192,8 +193,10 @@ pub(super) enum Urgency {
 #[derive(Clone, Debug)]
 struct SentPiece {
     piece: MovePiece,
-    /// `None` once it was sent again, because an acknowledgement may then be of either copy.
-    at: Option<Time>,
+    /// When it was last sent.
+    at: Time,
+    /// If so, an acknowledgement may be of either copy, and measures no trip.
+    is_repeated: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -207,7 +210,6 @@ struct SentSeal {
 #[derive(Clone, Debug)]
 pub(super) struct CopyStream {
     id: StreamId,
-    offered_at: Time,
     /// Where its history begins; `None` until the target has responded to the offer.
     start: Option<HistoryCursor>,
     unacknowledged: VecDeque<SentPiece>,
@@ -234,7 +236,6 @@ impl CopyStream {
     pub(super) fn new(id: StreamId, now: Time) -> CopyStream {
         CopyStream {
             id,
-            offered_at: now,
             start: None,
             unacknowledged: VecDeque::new(),
             acknowledged_pieces: 0,
@@ -328,7 +329,7 @@ impl CopyStream {
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
         self.probe = self.probe.or(Some(RetryTimer::at(cx.now + self.probe_delay(urgency, cx))));
         cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
-        self.unacknowledged.push_back(SentPiece { piece, at: Some(cx.now) });
+        self.unacknowledged.push_back(SentPiece { piece, at: cx.now, is_repeated: false });
     }
 
     pub(super) fn on_progress(
@@ -339,17 +340,23 @@ impl CopyStream {
         cx: &mut Context<'_>,
     ) {
         let Some(new) = progress.pieces.checked_sub(self.acknowledged_pieces) else { return };
-        if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
+        if new > self.unacknowledged.len() as u64 {
             return;
         }
-        if self.start.is_none() {
-            self.start = Some(progress.history);
-            let was_repeated = self.probe.is_some_and(|probe| probe.times > 1);
-            self.path.on_first_response(cx.now.since(self.offered_at), was_repeated);
+        if let Some(offered_at) = progress.offered_at {
+            self.path.record(cx.now.since(offered_at));
         }
-        for SentPiece { piece, at } in self.unacknowledged.drain(..new as usize) {
+        // The target accepts pieces only in order, so the first missing one decides.
+        let first_missing = self.unacknowledged.get(new as usize);
+        let is_lost = first_missing.zip(progress.offered_at).is_some_and(|(sent, offered_at)| sent.at < offered_at);
+        if new == 0 && !is_lost && self.start.is_some() {
+            return;
+        }
+
+        self.start.get_or_insert(progress.history);
+        for SentPiece { piece, at, is_repeated } in self.unacknowledged.drain(..new as usize) {
             self.acknowledged_bytes += piece.rows.len() as u64;
-            if let Some(at) = at {
+            if !is_repeated {
                 self.path.on_acknowledged(cx.now.since(at), record.to.bytes_per_second);
             }
         }
@@ -357,10 +364,10 @@ impl CopyStream {
         self.is_probed = false;
         cx.shared.leaders.set_patience(record.to.target, self.path.trips(SILENT_TRIPS));
 
-        // The response to a probe shows no progress, so the pieces in flight were lost.
-        if new == 0 {
-            for SentPiece { piece, at } in &mut self.unacknowledged {
-                *at = None;
+        if is_lost {
+            for SentPiece { piece, at, is_repeated } in &mut self.unacknowledged {
+                *at = cx.now;
+                *is_repeated = true;
                 cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
                 cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
             }
@@ -391,7 +398,7 @@ impl CopyStream {
         if self.probe.as_mut().is_some_and(|probe| probe.is_due(probe_delay, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
             self.is_probed = true;
-            let offer = MoveOffer { stream: self.id, size: record.size };
+            let offer = MoveOffer { stream: self.id, size: record.size, sent_at: cx.now };
             cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
         }
 

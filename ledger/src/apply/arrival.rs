@@ -44,7 +44,7 @@ const MAX_DATE_SKEW: Span = Span::from_millis(1_000);
 /// Handles an offer: begins a copy, continues it with a new stream, or reports its progress again.
 pub(super) fn accept_offer(
     state: &mut LedgerState,
-    MoveOffer { stream, size }: MoveOffer,
+    MoveOffer { stream, size, sent_at }: MoveOffer,
     outputs: &mut Vec<ApplyOutput>,
 ) {
     if state.moves.is_closed {
@@ -72,17 +72,20 @@ pub(super) fn accept_offer(
 
     let target = state.shards.group();
     let history = HistoryCursor::default();
-    let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None };
+    let fresh =
+        CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None, offered_at: None };
+    let mut respond = |progress: CopyProgress| {
+        outputs.push(mover_output(MoveOutput::Progress(CopyProgress { offered_at: Some(sent_at), ..progress })));
+    };
     if !has_same_format(state, stream) {
-        return outputs
-            .push(mover_output(MoveOutput::Progress(CopyProgress { state: CopyState::LevelsDiffer, ..fresh })));
+        return respond(CopyProgress { state: CopyState::LevelsDiffer, ..fresh });
     }
 
     let (progress, period) = match before {
         Some((before, _))
             if before.stream == stream || (before.stream.id == id && before.state == CopyState::Differs) =>
         {
-            return outputs.push(mover_output(MoveOutput::Progress(CopyProgress { stream, ..before })));
+            return respond(CopyProgress { stream, ..before });
         }
         // The new leader has no image of what was sent, so the tables are copied again. The history is the same.
         Some((before, period)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, period),
@@ -93,12 +96,12 @@ pub(super) fn accept_offer(
     let is_new = before.is_none_or(|(before, _)| before.stream.id != id);
     state.moves.drop_copy(id);
     if is_new && !has_capacity(state, size) {
-        return outputs.push(mover_output(MoveOutput::Progress(CopyProgress { state: CopyState::NoRoom, ..fresh })));
+        return respond(CopyProgress { state: CopyState::NoRoom, ..fresh });
     }
     state.moves.last_period = state.moves.last_period.max(period.number);
     let copy = ShardCopy::new(&state.shards, id.shard, period);
     state.moves.arrivals.insert(arrival_key(id), Arrival { progress, size, copy, begun: state.clock.date });
-    outputs.push(mover_output(MoveOutput::Progress(progress)));
+    respond(progress);
 }
 
 /// Whether a stream has this group's format version. Otherwise the group might be unable to read its rows, or compute a

@@ -99,7 +99,7 @@ impl MoveDriver {
             number: 1,
             format_version: from.ledger.format_version(),
         };
-        let offer = MoveOffer { stream, size: record.size };
+        let offer = MoveOffer { stream, size: record.size, sent_at: drachma_protocol::time::Time(0) };
         let export = MoveExport::new(PieceRequest { stream, history }, 1);
         MoveDriver { id: record.id, offer, export, summary: ShardSummary::default() }
     }

@@ -10,7 +10,7 @@ use crate::model::PeriodFence;
 use crate::placement::account_locations::MOVED_PER_CLUSTER_LIMIT;
 use crate::placement::event::MovePace;
 use crate::placement::map::ShardMap;
-use crate::time::{Date, Moment, Span};
+use crate::time::{Date, Moment, Span, Time};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
 pub use crate::placement::account_locations::{ACCOUNTS_PER_MOVE_LIMIT, AccountMove};
@@ -338,8 +338,10 @@ pub struct MoveOffer {
     pub stream: StreamId,
     /// The capacity that the shard needs.
     pub size: Capacity,
+    /// By the clock of the source's leader, which gets it back in the response.
+    pub sent_at: Time,
 }
-wire_struct!(MoveOffer { stream, size });
+wire_struct!(MoveOffer { stream, size; sent_at });
 
 /// Some rows of a shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -399,8 +401,10 @@ pub struct CopyProgress {
     pub state: CopyState,
     /// A host that cannot take its accounts. The copy stays partial until the source has skipped them.
     pub refusal: Option<HostRefusal>,
+    /// Only in the response to an offer: its [`MoveOffer::sent_at`].
+    pub offered_at: Option<Time>,
 }
-wire_struct!(CopyProgress { stream, target, pieces, history, state, refusal });
+wire_struct!(CopyProgress { stream, target, pieces, history, state, refusal; offered_at });
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CopyState {

@@ -18,7 +18,7 @@ use drachma_protocol::ids::{AccountId, Ballot, MoveId, ShardGeneration, ShardId,
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::model::{Account, PostedTransfer, Sides};
 use drachma_protocol::placement::map::{MovedAccountTally, Ownership};
-use drachma_protocol::time::Date;
+use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, Nothing};
 
 use crate::input::FuzzInput;
@@ -67,6 +67,7 @@ impl FuzzInput<'_> {
 
     fn offer(&mut self) -> MoveOffer {
         MoveOffer {
+            sent_at: Time(self.number()),
             stream: self.stream(),
             size: Capacity {
                 accounts: self.number(),
@@ -221,6 +222,7 @@ impl FuzzInput<'_> {
                 history: self.history(),
                 state: self.pick(CopyState::ALL).0,
                 refusal: self.once_in(4).then(|| self.refusal()),
+                offered_at: self.once_in(2).then(|| Time(self.number())),
             }),
         })
     }
