@@ -27,7 +27,7 @@ use crate::history::records::{self, Fragment};
 use crate::history::row_owners::{RowOrigin, RowOwners};
 use crate::history::transitions::TransitionRow;
 use crate::moves::ShardRow;
-use drachma_protocol::ids::{AccountId, ShardId};
+use drachma_protocol::ids::{AccountId, ShardId, TxnId};
 
 use crate::lsm::row_log::{RowScanner, StoredRows};
 use crate::lsm::{ScanResult, StorageTask, TaskPriority, catch_holes};
@@ -368,14 +368,22 @@ impl SliceScanner<'_> {
             self.next_posting();
         }
 
-        // A record comes with the last outcome of its transaction. More of them might not fit a piece.
+        // A second record might not fit a piece. But after a restore, a transaction's outcomes are sorted by id, so some
+        // of its own may follow its record.
         let fragments = self.fragments;
         for _ in 0..=OPERATIONS_LIMIT {
-            if !self.next_outcome() || self.fragments > fragments {
+            if !self.next_outcome() || (self.fragments > fragments && !self.may_continue(transaction)) {
                 break;
             }
         }
         true
+    }
+
+    /// Whether the next outcome is that of an operation of this transaction, or has been removed and may have been.
+    fn may_continue(&mut self, transaction: Option<TxnId>) -> bool {
+        transaction.is_some()
+            && self.at.outcomes < self.outcomes.len()
+            && self.outcomes.at(self.at.outcomes).is_none_or(|(_, row)| row.within == transaction)
     }
 
     fn next_posting(&mut self) -> Option<PostedRow> {

@@ -5,6 +5,7 @@ use drachma_protocol::message::moves::{
     CopyProgress, CopyState, DeparturePhase, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
     MoveOffer, MoveOrder, MoveOutput, MovePiece, OrderResult, PieceRequest, ShardSummary, StreamId,
 };
+use drachma_protocol::time::Time;
 
 use super::*;
 use crate::MoveExport;
@@ -99,7 +100,7 @@ impl MoveDriver {
             number: 1,
             format_version: from.ledger.format_version(),
         };
-        let offer = MoveOffer { stream, size: record.size, sent_at: drachma_protocol::time::Time(0) };
+        let offer = MoveOffer { stream, size: record.size, sent_at: Time(0) };
         let export = MoveExport::new(PieceRequest { stream, history }, 1);
         MoveDriver { id: record.id, offer, export, summary: ShardSummary::default() }
     }
@@ -176,6 +177,16 @@ pub fn move_shard(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixtu
 /// Like `move_shard`, but without a snapshot before each command, for groups with rows in files. Returns the size of
 /// the largest piece.
 pub fn move_quickly(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFixture) -> usize {
+    move_to_busy_group(shard, from, to, |_| {})
+}
+
+/// Like `move_quickly`, but the target does `work` after each piece.
+pub fn move_to_busy_group(
+    shard: ShardId,
+    from: &mut LedgerFixture,
+    to: &mut LedgerFixture,
+    mut work: impl FnMut(&mut LedgerFixture),
+) -> usize {
     let generation = from.ledger.view().map().generations[usize::from(shard.0)];
     let action = MoveAction::Start(Destination::new(to.ledger.shards.group()));
     from.run_one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, generation, action }))));
@@ -185,6 +196,7 @@ pub fn move_quickly(shard: ShardId, from: &mut LedgerFixture, to: &mut LedgerFix
     let pieces = moving.pieces(from);
     for piece in &pieces {
         drop(to.run_one(Command::Move(MoveCommand::Import(piece.clone()))));
+        work(to);
     }
     from.run_one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));
     let DeparturePhase::Committed(at) = moving.phase(from) else { panic!("the shard has not left") };

@@ -18,7 +18,7 @@ use drachma_protocol::time::Timestamp;
 use super::controls::{force, freeze, limit};
 use super::keys::{key_of, pay, put, transaction_of};
 use super::lists::{ALL, listed};
-use super::moving::move_shard;
+use super::moving::{S0, move_shard, move_to_busy_group};
 use super::names::{found, name, named, record, run};
 use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
@@ -273,6 +273,37 @@ fn read(groups: &mut [(LedgerFixture, Genesis)], filter: ChangeFilter) -> Change
     }
 }
 
+/// Whether an id of account 1 is a reversal whose amount is known.
+fn is_reversal(fixture: &LedgerFixture, id: u128) -> bool {
+    let read = Operation::Outcome(TxnId { id: TransferId(id), first: AccountId(1) });
+    let LedgerQueryResult::Ready(found) = fixture.ledger.query(&[read], &Grant::UNRESTRICTED) else { panic!() };
+    let Reply::Recorded(Some(record)) = &found[0].reply else { panic!("{id} has no outcome") };
+    record.is_reversal && record.transfer.is_some()
+}
+
+#[test]
+fn restored_reversals_keep_their_amounts_in_a_move_to_a_busy_group() {
+    let mut old = old_cluster();
+    let map = old[0].1.map.clone();
+    let names = (0..).map(name).filter(|name| map.shard_of(name.txn(&map).first) == Some(S0));
+    // The greatest ids sort after the names.
+    let ids: Vec<u128> = (0..24).map(|number| u128::MAX - 1 - number).collect();
+    for (id, name) in ids.iter().zip(names) {
+        let there_and_back = [Operation::Transfer(move_money(*id, 1, 2, 1)), pay(2, 1, 1)];
+        old[0].0.committed(&named(&name, &[], &there_and_back));
+    }
+    let [(mut g1, _), (mut g2, _)] = restored(OWNERS, &read(&mut old, ChangeFilter::ALL).rows);
+
+    let mut id = 0;
+    move_to_busy_group(S0, &mut g1, &mut g2, |target| {
+        id += 1;
+        let [debit, credit] = if id % 2 == 0 { [11, 12] } else { [12, 11] };
+        assert_eq!(target.transfer(move_money(id, debit, credit, 1)), Some(COMMITTED));
+    });
+    let lost: Vec<_> = ids.iter().filter(|id| !is_reversal(&g2, **id)).collect();
+    assert!(lost.is_empty(), "{lost:?}");
+}
+
 #[test]
 fn a_restore_tells_reversals_from_other_uses_of_an_id() {
     let mut old = old_cluster();
@@ -286,12 +317,6 @@ fn a_restore_tells_reversals_from_other_uses_of_an_id() {
     ] {
         old[0].0.committed(&transaction);
     }
-    let is_reversal = |fixture: &LedgerFixture, id| {
-        let read = Operation::Outcome(TxnId { id: TransferId(id), first: AccountId(1) });
-        let LedgerQueryResult::Ready(found) = fixture.ledger.query(&[read], &Grant::UNRESTRICTED) else { panic!() };
-        let Reply::Recorded(Some(record)) = &found[0].reply else { panic!("{id} has no outcome") };
-        record.is_reversal && record.transfer.is_some()
-    };
     let new = restored(OWNERS, &read(&mut old, ChangeFilter::ALL).rows);
     for fixture in [&old[0].0, &new[0].0] {
         assert_eq!([1, 2, 3, 4, 5, 6].map(|id| is_reversal(fixture, id)), [true, false, false, false, false, false]);
