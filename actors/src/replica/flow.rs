@@ -4,7 +4,8 @@
 //! large response just before it. So the replica measures two times: the *wait* until the response begins, which is a
 //! round trip and a read from the disk, and the time that the link needs for its bytes. It asks for as much as the link
 //! carries in two waits. That keeps the link busy for two thirds of the time, and bounds the delay of the heartbeats and
-//! payments that queue behind a response.
+//! payments that queue behind a response. TCP's slow start makes a link look narrow at first, so the size at least
+//! doubles until a response has taken too long.
 //!
 //! A late response is not requested again. The replica sends a small *probe*, whose echo travels behind the response.
 //! Only an echo that arrives first shows that the request or its response is lost. A source that sends nothing at all
@@ -64,6 +65,8 @@ struct Link {
     bytes: u64,
     /// The shortest wait. The mean would include the responses for other groups, which would then enlarge each other.
     shortest_wait: Option<Span>,
+    /// Whether a response has taken longer than its target, or was lost.
+    has_reached_limit: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +100,7 @@ impl Flow {
     /// Records a request, which replaces the one in flight.
     pub(super) fn on_request(&mut self, source: NodeId, now: Time) {
         if self.source() != Some(source) {
-            self.link = Some(Link { source, bytes: MIN_BYTES, shortest_wait: None });
+            self.link = Some(Link { source, bytes: MIN_BYTES, shortest_wait: None, has_reached_limit: false });
         }
         self.request = Some(Request { sent_at: now, probed_at: now, began_at: None, silent_from: now });
     }
@@ -142,8 +145,10 @@ impl Flow {
         let took = now.since(request.began_at.unwrap_or(now));
         let target = link.target();
         let fitting = (bytes as u64).saturating_mul(target.0) / took.0.max(target.0 / GROWTH);
+        link.has_reached_limit |= took > target;
+        let doubled = if link.has_reached_limit { 0 } else { 2 * bytes as u64 };
         // A quick response may have been small only because the source had no more.
-        let next = if took <= target { fitting.max(link.bytes) } else { fitting };
+        let next = if took <= target { fitting.max(link.bytes).max(doubled) } else { fitting };
         link.bytes = next.clamp(MIN_BYTES, MAX_BYTES);
         self.request = None;
     }
@@ -173,6 +178,7 @@ impl Flow {
         }
         // A full queue may have dropped the response.
         link.bytes = (link.bytes / 2).max(MIN_BYTES);
+        link.has_reached_limit = true;
         self.request = None;
         self.wait.record(now.since(probed_at));
         true
@@ -220,6 +226,19 @@ mod tests {
                 flow.on_response(SOURCE, bytes as usize, now);
             }
             assert!(busy.0 >= 2 * round_trip.0 && busy.0 <= 2 * round_trip.0 + 300_000, "{busy:?}: {flow:?}");
+        }
+    }
+
+    #[test]
+    fn responses_double_while_tcp_starts_slowly() {
+        let round_trip = Span::from_millis(120);
+        let mut flow = Flow::default();
+        for doublings in 0..5 {
+            let bytes = flow.budget(SOURCE);
+            assert_eq!(bytes, MIN_BYTES << doublings);
+            flow.on_request(SOURCE, Time(0));
+            flow.on_sending(SOURCE, bytes, Time(0) + round_trip);
+            flow.on_response(SOURCE, bytes as usize, Time(3 * round_trip.0));
         }
     }
 

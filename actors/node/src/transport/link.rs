@@ -6,7 +6,7 @@
 //!
 //! If a [probe](super::probe) finds the connection silent, the link opens a second one beside it, and keeps whichever
 //! responds first. So a connection that a firewall has forgotten is replaced, and a peer that was only slow loses no
-//! frame.
+//! frame. If the route has become much longer, the link moves to a new connection without going down.
 //!
 //! A thread stays connected to the peers that its [`LinkObserver`] names. It connects to any other node of the cluster
 //! map when it has a frame for it, which waits for the first attempt, and closes that link once it is up and idle.
@@ -69,6 +69,8 @@ const MIN_CONNECT_TIMEOUT: Span = Span::from_millis(2_000);
 const CONNECTS_PER_ATTEMPT: u32 = 8;
 /// After a connection that lasted this long, the backoff starts over.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// The pause after a new connection has shown that the route is no longer than before.
+const ROUTE_CHECK_PAUSE: Duration = Duration::from_secs(10);
 /// Time in milliseconds after which unacknowledged bytes break the connection. This ends one to a peer that accepts
 /// connections but reads nothing; probes find all other failures sooner.
 const TCP_USER_TIMEOUT_MILLIS: u32 = MAX_TIMEOUT.as_millis() as u32;
@@ -577,6 +579,8 @@ struct Link {
 /// A connection after its handshake, which carries no frames yet.
 struct OpenedConnection {
     stream: TcpStream,
+    // The round trip of TCP's handshake, in which the peer's process takes no part.
+    connect_time: Span,
     version: u8,
     // Both `None` without TLS.
     records: Option<Box<RecordLayer>>,
@@ -630,6 +634,15 @@ impl LinkError {
             _ => None,
         }
     }
+}
+
+/// Reads a connection that is no longer used until the peer closes it. Closing it with unread bytes would reset it, and
+/// lose the frames that are still on their way.
+async fn drain(socket: Option<OwnedReadHalf>) -> Infallible {
+    if let Some(mut socket) = socket {
+        while let Ok(1..) = socket.read(&mut [0; 64]).await {}
+    }
+    std::future::pending().await
 }
 
 impl Link {
@@ -709,27 +722,57 @@ impl Link {
     async fn connect_and_run(&mut self) -> Result<Infallible, LinkError> {
         // Boxed, because a handshake is large and rare.
         let mut opened = Box::pin(self.connect()).await?;
+        let mut retired = None;
+        self.counters.links_made.increment();
         loop {
             let ends = opened.stream.local_addr().ok().zip(opened.stream.peer_addr().ok());
             self.endpoints = ends.map(|(local, remote)| Endpoints { local, remote });
             let (mut socket, writer) = opened.stream.into_split();
             self.outbox.attach(writer, opened.records);
             self.outbox.set_version(opened.version);
-            self.prober.get_mut().on_connected(self.hello_time.get_mut().upper_bound());
+            self.prober.get_mut().on_connected(opened.connect_time, self.hello_time.get_mut().upper_bound());
             // Before any other frame, because it tells the peer which pauses are normal.
             self.send_probe();
-            self.counters.links_made.increment();
             self.report(None);
             opened = tokio::select! {
                 biased;
                 Err(error) = self.read(&mut socket) => return Err(error.into()),
                 () = self.write() => return Err(ReadError::Closed.into()),
                 Err(error) = self.watch_certificate(opened.certificate) => return Err(error),
-                replacement = self.replace_if_silent() => replacement?,
+                never = drain(retired.take()) => match never {},
+                renewal = self.renew_if_rerouted() => {
+                    retired = Some(socket);
+                    renewal
+                }
+                replacement = self.replace_if_silent() => {
+                    let replacement = replacement?;
+                    self.prober.get_mut().on_replaced();
+                    // Frames were lost, and another process may run there now.
+                    self.close(&LinkError::Replaced);
+                    self.counters.links_made.increment();
+                    replacement
+                }
             };
-            self.prober.get_mut().on_replaced();
-            // Frames were lost, and another process may run there now.
-            self.close(&LinkError::Replaced);
+        }
+    }
+
+    // Returns another connection if the route has become much longer, at a moment when this one has taken all frames.
+    async fn renew_if_rerouted(&self) -> OpenedConnection {
+        loop {
+            while !self.prober.borrow().suspects_longer_route() {
+                self.responded.notified().await;
+            }
+            match Box::pin(self.connect()).await {
+                Ok(opened) if self.prober.borrow().is_much_longer(opened.connect_time) => {
+                    while self.outbox.waiting() > 0 {
+                        sleep(SHORTEST_PAUSE).await;
+                    }
+                    tracing::debug!(node = %self.identity.node, peer = %self.node, "link renewed for a longer route");
+                    return opened;
+                }
+                Ok(_) | Err(_) => {}
+            }
+            sleep(ROUTE_CHECK_PAUSE).await;
         }
     }
 
@@ -803,11 +846,12 @@ impl Link {
     }
 
     async fn connect_with(&self, security: Option<&Security>) -> Result<OpenedConnection, LinkError> {
-        let begun = Instant::now();
+        let begun = self.links.clock.now();
         let stream = self.dial().await?;
+        let connect_time = self.links.clock.now().since(begun);
         // TLS and Hello each take a round trip, as connecting did.
-        let limit = self.connect_timeout().max(4 * begun.elapsed());
-        timeout(limit, self.handshake(stream, security)).await.map_err(|_| LinkError::HandshakeTimeout)?
+        let limit = self.connect_timeout().max(4 * duration(connect_time));
+        timeout(limit, self.handshake(stream, connect_time, security)).await.map_err(|_| LinkError::HandshakeTimeout)?
     }
 
     fn connect_timeout(&self) -> Duration {
@@ -839,11 +883,12 @@ impl Link {
     async fn handshake(
         &self,
         mut stream: TcpStream,
+        connect_time: Span,
         security: Option<&Security>,
     ) -> Result<OpenedConnection, LinkError> {
         let Some(security) = security else {
             let version = self.greet(&mut stream).await?;
-            return Ok(OpenedConnection { stream, version, records: None, certificate: None });
+            return Ok(OpenedConnection { stream, connect_time, version, records: None, certificate: None });
         };
         let credentials = security.credentials();
         let (mut stream, certificate) =
@@ -852,7 +897,7 @@ impl Link {
         let version = self.greet(&mut stream).await?;
         let (stream, connection) = stream.into_inner();
         let records = Some(Box::new(RecordLayer::new(connection)));
-        Ok(OpenedConnection { stream, version, records, certificate: Some(certificate) })
+        Ok(OpenedConnection { stream, connect_time, version, records, certificate: Some(certificate) })
     }
 
     // Returns the version of the protocol that was agreed on.
