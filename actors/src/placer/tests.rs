@@ -18,7 +18,7 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::placer::{CatalogCall, EventsCall};
 use drachma_protocol::model::{Member, MemberChange, MemberRole, Members};
 use drachma_protocol::placement::account_locations::AccountMove;
-use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::placement::cluster::{GroupFact, GroupKind};
 use drachma_protocol::placement::event::{
     AccountsGoal, ClusterEventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal,
 };
@@ -400,6 +400,17 @@ fn a_repair_pauses_moves_and_they_resume_after_it() {
     fixture.order(CatalogOrder::Pause(1));
     fixture.order(CatalogOrder::Cancel(1));
     assert_eq!((fixture.phases(), fixture.event(1).0), (vec![MovePhase::Cancelled; 2], EventState::Cancelled));
+}
+
+#[test]
+fn only_the_placement_group_changes_its_members_beside_another_group() {
+    for (kind, orders) in [(GroupKind::Data, 1), (GroupKind::Placement, 2)] {
+        let mut fixture = PlacerFixture::new();
+        fixture.map.groups[1].kind = kind;
+        fixture.fail_over();
+        fixture.submit(ClusterEventKind::Replace, vec![replace(G1, 3, 5), replace(G2, 4, 6)]);
+        assert_eq!(fixture.orders.len(), orders, "{kind:?}");
+    }
 }
 
 #[test]

@@ -163,7 +163,8 @@ fn no_leader(group: GroupId) -> Progress {
 /// Decides the next stages of an event's steps, and the requests that they need.
 ///
 /// Steps begin in order. Consecutive moves run together, in waves of [`MOVES_LIMIT`] from each group, which share a
-/// pass over its history. Any other step runs alone: for example, a drain copies one group at a time.
+/// pass over its history. Any other step runs alone: for example, a drain copies one group at a time. Only the
+/// placement group changes its members beside such a copy, because it has next to nothing to copy itself.
 ///
 /// Every open step either advances or says what it waits for, and none waits for a silent node longer than `dead_after`
 /// at each stage.
@@ -172,6 +173,7 @@ pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &Requ
     let mut sources: BTreeMap<GroupId, SourceMoves> = BTreeMap::new();
     let mut is_first = true;
     let mut only_moves_so_far = true;
+    let mut follows_member_change = false;
     for (index, (goal, step)) in (0..).zip(event.goals()) {
         let SourceMoves { count, current_wave } = sources.entry(goal.groups()[0]).or_default();
         let wave = *count / MOVES_LIMIT;
@@ -180,10 +182,14 @@ pub fn next_steps(event: &ClusterEvent, cluster: ClusterView<'_>, reports: &Requ
             continue;
         }
 
-        // A planned step may begin if it is the first open one, or a move in its source's current wave.
+        // A planned step may begin if it is the first open one, a move in its source's current wave, or the placement
+        // group's change of members right after a running one.
         only_moves_so_far &= goal.is_move();
         let is_in_wave = *current_wave.get_or_insert(wave) == wave;
-        let has_turn = std::mem::take(&mut is_first) || (only_moves_so_far && is_in_wave);
+        let joins_member_change =
+            follows_member_change && matches!(goal, Goal::Members(goal) if cluster.map.is_placement(goal.group));
+        let has_turn = std::mem::take(&mut is_first) || (only_moves_so_far && is_in_wave) || joins_member_change;
+        follows_member_change = matches!((goal, &step.stage), (Goal::Members(_), StepStage::Running(_)));
         if step.stage == StepStage::PLANNED && !(has_turn && event.state == EventState::Running) {
             continue;
         }
