@@ -10,13 +10,13 @@ use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
 use drachma_workload::spec::{ClientWorkload, WorkloadName, WorkloadSpec};
 use drachma_workload::transfer::{Amounts, Distribution, Ids, Transfers};
-use drachma_workload::{Observation, Operation, cycle, ledger, smallbank, tpcb, transfer, ycsb};
+use drachma_workload::{Observation, Operation, contention, cycle, ledger, smallbank, tpcb, transfer, ycsb};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::arrivals::Arrivals;
-use crate::options::{AccountDistribution, IdKind, Mix, Options, Workload};
+use crate::options::{AccountDistribution, ContentionKind, IdKind, Mix, Options, Workload};
 use crate::payments::{Paid, PaymentClient};
 use crate::stats::Stats;
 
@@ -24,9 +24,10 @@ use crate::stats::Stats;
 const IDLE_DELAY: Duration = Duration::from_millis(1);
 /// Timers fire up to this late, which would be most of a fast request's latency. Any further delay counts.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// Where the accounts of two workloads begin: beyond those of any data set, and of the other workloads.
+/// Where the accounts of three workloads begin: beyond those of any data set, and of the other workloads.
 const SMALLBANK_ACCOUNTS: u128 = 1 << 64;
 const LEDGER_ACCOUNTS: u128 = 2 << 64;
+const CONTENTION_ACCOUNTS: u128 = 4 << 64;
 /// Few enough for clients to conflict.
 const LEDGER_ACCOUNT_COUNT: u128 = 30;
 
@@ -90,6 +91,22 @@ pub(crate) fn select_workload(options: &Options) -> WorkloadSpec {
             // Likewise, each number of customers has its own accounts.
             let uniform = smallbank::Settings::uniform(AccountId(SMALLBANK_ACCOUNTS + (u128::from(customers) << 32)));
             WorkloadSpec::Smallbank(smallbank::Settings { customers, hot, hot_percent, ..uniform })
+        }
+        Workload::Contention => {
+            // Seats stay taken, so every measurement needs new keys.
+            let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            WorkloadSpec::Contention(contention::Settings {
+                kind: match options.kind.unwrap_or(ContentionKind::Counter) {
+                    ContentionKind::Plain => contention::Kind::Plain,
+                    ContentionKind::Condition => contention::Kind::Condition,
+                    ContentionKind::Counter => contention::Kind::Counter,
+                    ContentionKind::Keys => contention::Kind::Keys,
+                    ContentionKind::Swap => contention::Kind::Swap,
+                    ContentionKind::Scarce => contention::Kind::Scarce,
+                },
+                first: AccountId(CONTENTION_ACCOUNTS),
+                prefix: format!("busy-{}-", now.as_micros()),
+            })
         }
         Workload::Bank => WorkloadSpec::new(WorkloadName::Bank, options.accounts()),
         Workload::Ledger => {

@@ -32,6 +32,7 @@ struct NodeUsage {
     process: Option<u32>,
     used: Option<ProcessUsage>,
     syncs: u64,
+    log_bytes: u64,
     /// In microseconds.
     uptime: u64,
 }
@@ -48,6 +49,8 @@ pub(crate) struct Cost {
     pub(crate) system_calls: Option<f64>,
     /// The syncs of all nodes' logs; `None` unless each node responded before and after.
     pub(crate) syncs: Option<f64>,
+    /// The bytes that all nodes have written to their logs; `None` as for `syncs`.
+    pub(crate) log_bytes: Option<f64>,
     /// The log entries of all groups.
     pub(crate) entries: f64,
     /// By process: `client`, or a node's name.
@@ -91,12 +94,15 @@ impl UsageSnapshot {
         for ((node, group, _), answer) in calls.into_iter().zip(answers) {
             match answer {
                 Ok(OperatorAnswer::NodeStatus(status)) => {
-                    let syncs = status.counters.iter().find(|counter| counter.name == "log_syncs");
+                    let count = |name: &str| {
+                        status.counters.iter().find(|counter| counter.name == name).map_or(0, |counter| counter.value)
+                    };
                     let process = Some(status.process).filter(|process| is_node(*process, node));
                     let usage = NodeUsage {
                         process,
                         used: process.and_then(|process| process_usage(&process.to_string())),
-                        syncs: syncs.map_or(0, |counter| counter.value),
+                        syncs: count("log_syncs"),
+                        log_bytes: count("log_bytes"),
                         uptime: status.uptime,
                     };
                     snapshot.nodes.insert(node, Some(usage));
@@ -128,11 +134,14 @@ impl UsageSnapshot {
         let mut switches = own.switches;
         let mut nodes_cpu = Some(0);
         let mut syncs = Some(0);
+        let mut log_bytes = Some(0);
         for (id, node) in &self.nodes {
             let both = node.zip(before.nodes.get(id).copied().flatten());
             // The counts of a restarted node began at zero.
             let both = both.filter(|(now, earlier)| now.process == earlier.process && now.uptime >= earlier.uptime);
             syncs = syncs.zip(both).map(|(sum, (now, earlier))| sum + now.syncs.saturating_sub(earlier.syncs));
+            log_bytes =
+                log_bytes.zip(both).map(|(sum, (now, earlier))| sum + now.log_bytes.saturating_sub(earlier.log_bytes));
             let used = both.and_then(|(now, earlier)| Some(now.used?.since(&earlier.used?)));
             nodes_cpu = nodes_cpu.zip(used).map(|(sum, used)| sum + used.cpu());
             if let Some(used) = used {
@@ -148,6 +157,7 @@ impl UsageSnapshot {
             context_switches: per(switches),
             system_calls: calls.map(per),
             syncs: syncs.map(per),
+            log_bytes: log_bytes.map(per),
             entries: per(self.entries.iter().filter_map(new_entries).sum()),
             processes,
         }

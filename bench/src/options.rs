@@ -118,7 +118,7 @@ pub(crate) struct Options {
     /// possible, so that each client sends its next request after a response]
     #[arg(long, value_name = "PER_SECOND", help_heading = LOAD)]
     pub(crate) rate: Option<u64>,
-    /// Number of clients [default: 1; for payments or a fixed rate: 64, or 4 with batches]
+    /// Number of clients [default: 1; for payments, contention or a fixed rate: 64, or 4 with batches]
     #[arg(long, value_name = "COUNT", help_heading = LOAD)]
     pub(crate) clients: Option<u64>,
     /// Connections to each node, shared by the clients; not for payments [default: one per client, at most 16]
@@ -197,6 +197,9 @@ pub(crate) struct Options {
     /// smallbank: number of customers [default: 1000000]
     #[arg(long, value_name = "COUNT", help_heading = WORKLOADS)]
     pub(crate) customers: Option<u64>,
+    /// contention: what the clients contend for [default: counter]
+    #[arg(long, help_heading = WORKLOADS)]
+    pub(crate) kind: Option<ContentionKind>,
 
     /// Write a report with charts to this file, as a web page
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
@@ -234,6 +237,25 @@ pub(crate) enum Workload {
     Tpcb,
     /// The six transactions of SmallBank
     Smallbank,
+    /// Named transactions from all clients on the same accounts or keys
+    Contention,
+}
+
+/// What the clients of the workload `contention` contend for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
+pub(crate) enum ContentionKind {
+    /// Payments between the same two accounts, as the baseline
+    Plain,
+    /// The same payments, with a condition on the payee's balance that always holds
+    Condition,
+    /// Increments of one key
+    Counter,
+    /// Increments of the same four keys
+    Keys,
+    /// Compare-and-swap on a series of keys, with one winner for each
+    Swap,
+    /// Payments from an account that can afford half of them
+    Scarce,
 }
 
 impl Workload {
@@ -349,7 +371,8 @@ impl Options {
 
     pub(crate) fn clients(&self) -> u64 {
         let concurrent = if self.batch() == 1 { 64 } else { 4 };
-        self.clients.unwrap_or(if self.workload == Workload::Payments || self.rate.is_some() { concurrent } else { 1 })
+        let needs_several = matches!(self.workload, Workload::Payments | Workload::Contention) || self.rate.is_some();
+        self.clients.unwrap_or(if needs_several { concurrent } else { 1 })
     }
 
     pub(crate) fn in_flight(&self) -> u64 {
@@ -450,8 +473,8 @@ impl Options {
 
     /// Refuses options of other workloads.
     fn check_workload_options(&self) -> Result<(), String> {
-        use Workload::{Bank, Cycle, Ledger, Payments, Smallbank, Tpcb, Transfer, Ycsb};
-        const BINARY: &[Workload] = &[Transfer, Bank, Ledger, Cycle, Ycsb, Tpcb, Smallbank];
+        use Workload::{Bank, Contention, Cycle, Ledger, Payments, Smallbank, Tpcb, Transfer, Ycsb};
+        const BINARY: &[Workload] = &[Transfer, Bank, Ledger, Cycle, Ycsb, Tpcb, Smallbank, Contention];
         let option = |name, is_set, workloads| WorkloadOption { name, is_set, workloads };
         let options = [
             option("url", !self.url.is_empty(), &[Payments]),
@@ -474,6 +497,7 @@ impl Options {
             option("records", self.records.is_some(), &[Ycsb, Cycle]),
             option("scale", self.scale.is_some(), &[Tpcb]),
             option("customers", self.customers.is_some(), &[Smallbank]),
+            option("kind", self.kind.is_some(), &[Contention]),
         ];
         for WorkloadOption { name, is_set, workloads } in options {
             if is_set && !workloads.contains(&self.workload) {

@@ -218,7 +218,8 @@ fn cost_line(cost: &Cost) -> String {
         None => format!("{generator} µs of processor time"),
     };
     let syncs = cost.syncs.map_or_else(String::new, |syncs| format!(", {} disk syncs", significant(syncs)));
-    format!("per operation: {processor} in the load generator{syncs}")
+    let log = cost.log_bytes.map_or_else(String::new, |bytes| format!(", {} bytes of logs", significant(bytes)));
+    format!("per operation: {processor} in the load generator{syncs}{log}")
 }
 
 /// The state of a running load, after `silence` without a response.

@@ -160,6 +160,10 @@ fn every_workload_is_measured_and_holds_at_the_end_with_one_to_three_groups() {
         "ycsb --clients 5 --records 100 --mix d",
         "tpcb --clients 10 --scale 2",
         "smallbank --clients 5 --customers 100 --hot 10",
+        "contention --clients 5 --kind condition",
+        "contention --clients 5 --kind keys",
+        "contention --clients 5 --kind swap",
+        "contention --clients 5 --kind scarce",
     ] {
         for groups in 1..=3 {
             let result = measure(options, groups, 300);

@@ -150,6 +150,7 @@ function setup(run) {
     cost.nodes_cpu_us !== null && `${rounded(cost.nodes_cpu_us)} µs in the nodes`,
     `${rounded(cost.generator_cpu_us)} µs in the load generator`,
     cost.syncs !== null && `${rounded(cost.syncs)} disk syncs`,
+    cost.log_bytes !== null && `${rounded(cost.log_bytes)} bytes of logs`,
   ].filter(Boolean).join(', ');
   return conditions(run, [['Per operation', perOperation], ['Seed', run.words.seed]]);
 }

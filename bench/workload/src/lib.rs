@@ -15,8 +15,9 @@
 //! - [`tpcb`]: TPC-B: account, teller, branch and history together. Invariant: the four sums are equal
 //! - [`smallbank`]: SmallBank, conserving: two accounts per customer. Invariant: all accounts add up to zero, no
 //!   savings below it
+//! - [`contention`]: the same transaction from all clients. Invariant: no transaction has taken effect in part
 //!
-//! The last four generate [`jobs`]: transactions, and reads of several things at once. [`spec`] wraps all seven in one
+//! The last five generate [`jobs`]: transactions, and reads of several things at once. [`spec`] wraps all eight in one
 //! interface, from the setup to the final check.
 //!
 //! [`hostile`] attacks derived ids and the extremes of every field, to test the readers of the history. [`communities`]
@@ -24,6 +25,7 @@
 
 pub mod bank;
 pub mod communities;
+pub mod contention;
 pub mod cycle;
 pub mod distributions;
 pub mod hostile;

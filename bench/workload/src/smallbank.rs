@@ -284,7 +284,7 @@ fn at_most(account: AccountId, balance: Balance) -> Condition {
     Condition::AtMost(BalanceCondition { account, balance })
 }
 
-fn signed(balance: Balance) -> i128 {
+pub(crate) fn signed(balance: Balance) -> i128 {
     let magnitude = i128::try_from(balance.magnitude).unwrap_or(i128::MAX);
     if balance.negative { -magnitude } else { magnitude }
 }

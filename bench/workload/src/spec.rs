@@ -11,7 +11,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 
 use crate::jobs::JobGenerator;
-use crate::{Workload, bank, cycle, ledger, smallbank, tpcb, transfer, ycsb};
+use crate::{Workload, bank, contention, cycle, ledger, smallbank, tpcb, transfer, ycsb};
 
 /// The first account of workloads that create their own, beyond those of any data set.
 const FIRST_OWN_ACCOUNT: u128 = 1 << 40;
@@ -71,6 +71,7 @@ pub enum WorkloadSpec {
     Ycsb(ycsb::Settings),
     Tpcb(tpcb::Settings),
     Smallbank(smallbank::Settings),
+    Contention(contention::Settings),
 }
 
 pub enum ClientWorkload {
@@ -147,8 +148,10 @@ impl WorkloadSpec {
 
     /// Whether some of its accounts have no owner in this map: a map by ranges only has the accounts of its data set.
     pub fn has_unplaced_accounts(&self, map: &ShardMap) -> bool {
-        matches!(self, WorkloadSpec::Bank(_) | WorkloadSpec::Ledger(_) | WorkloadSpec::Smallbank(_))
-            && map.owner_of(AccountId(FIRST_OWN_ACCOUNT)).is_none()
+        matches!(
+            self,
+            WorkloadSpec::Bank(_) | WorkloadSpec::Ledger(_) | WorkloadSpec::Smallbank(_) | WorkloadSpec::Contention(_)
+        ) && map.owner_of(AccountId(FIRST_OWN_ACCOUNT)).is_none()
     }
 
     pub fn for_client(&self, map: &ShardMap, seed: u64) -> ClientWorkload {
@@ -163,6 +166,9 @@ impl WorkloadSpec {
             WorkloadSpec::Tpcb(settings) => ClientWorkload::Keys(Box::new(tpcb::Tpcb::new(settings, seed))),
             WorkloadSpec::Smallbank(settings) => {
                 ClientWorkload::Keys(Box::new(smallbank::Smallbank::new(settings, seed)))
+            }
+            WorkloadSpec::Contention(settings) => {
+                ClientWorkload::Keys(Box::new(contention::Contention::new(settings, seed)))
             }
         }
     }
@@ -181,6 +187,7 @@ impl WorkloadSpec {
                 let funding = (0..bank.customers).flat_map(|customer| bank.funding(customer)).collect();
                 vec![SetupStep::Accounts(bank.new_accounts()), SetupStep::Transfers(funding)]
             }
+            WorkloadSpec::Contention(settings) => vec![SetupStep::Accounts(settings.new_accounts())],
         }
     }
 
@@ -221,6 +228,7 @@ impl WorkloadSpec {
             WorkloadSpec::Smallbank(bank) => {
                 FinalReads::Accounts(bank.new_accounts().iter().map(|account| account.id).collect())
             }
+            WorkloadSpec::Contention(settings) => settings.final_reads(),
         }
     }
 
@@ -255,6 +263,7 @@ impl WorkloadSpec {
                     bank.new_accounts().into_iter().filter_map(|account| data.accounts.get(&account.id).copied());
                 smallbank::check(bank, found)
             }
+            WorkloadSpec::Contention(settings) => settings.check(data),
         }
     }
 }
