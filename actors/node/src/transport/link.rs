@@ -69,8 +69,9 @@ const MIN_CONNECT_TIMEOUT: Span = Span::from_millis(2_000);
 const CONNECTS_PER_ATTEMPT: u32 = 8;
 /// After a connection that lasted this long, the backoff starts over.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// The pause after a new connection has shown that the route is no longer than before.
-const ROUTE_CHECK_PAUSE: Duration = Duration::from_secs(10);
+/// The pause after a new connection has shown that the route is as short as before. It doubles while echoes stay slow.
+const FIRST_ROUTE_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_ROUTE_PAUSE: Duration = Duration::from_secs(60);
 /// Time in milliseconds after which unacknowledged bytes break the connection. This ends one to a peer that accepts
 /// connections but reads nothing; probes find all other failures sooner.
 const TCP_USER_TIMEOUT_MILLIS: u32 = MAX_TIMEOUT.as_millis() as u32;
@@ -758,8 +759,10 @@ impl Link {
 
     // Returns another connection if the route has become much longer, at a moment when this one has taken all frames.
     async fn renew_if_rerouted(&self) -> OpenedConnection {
+        let mut pause = FIRST_ROUTE_PAUSE;
         loop {
             while !self.prober.borrow().suspects_longer_route() {
+                pause = FIRST_ROUTE_PAUSE;
                 self.responded.notified().await;
             }
             match Box::pin(self.connect()).await {
@@ -772,7 +775,8 @@ impl Link {
                 }
                 Ok(_) | Err(_) => {}
             }
-            sleep(ROUTE_CHECK_PAUSE).await;
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_ROUTE_PAUSE);
         }
     }
 
