@@ -577,10 +577,16 @@ struct Link {
     responded: Notify,
 }
 
+/// A new TCP connection.
+struct Dialled {
+    stream: TcpStream,
+    // The round trip of TCP's handshake, in which the peer's process takes no part.
+    connect_time: Span,
+}
+
 /// A connection after its handshake, which carries no frames yet.
 struct OpenedConnection {
     stream: TcpStream,
-    // The round trip of TCP's handshake, in which the peer's process takes no part.
     connect_time: Span,
     version: u8,
     // Both `None` without TLS.
@@ -695,7 +701,7 @@ impl Link {
 
     async fn introduce(&self, map: &ClusterMap) -> Result<(), LinkError> {
         if let Some(security) = &self.security {
-            let stream = self.dial().await?;
+            let stream = self.dial().await?.stream;
             let credentials = security.credentials();
             match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
                 Ok((stream, certificate)) => {
@@ -706,7 +712,7 @@ impl Link {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.send_map(self.dial().await?, map).await
+        self.send_map(self.dial().await?.stream, map).await
     }
 
     async fn send_map(&self, stream: impl AsyncRead + AsyncWrite, map: &ClusterMap) -> Result<(), LinkError> {
@@ -757,7 +763,7 @@ impl Link {
         }
     }
 
-    // Returns another connection if the route has become much longer, at a moment when this one has taken all frames.
+    // Returns another connection if the route has become much longer, as soon as this one is idle.
     async fn renew_if_rerouted(&self) -> OpenedConnection {
         let mut pause = FIRST_ROUTE_PAUSE;
         loop {
@@ -767,9 +773,7 @@ impl Link {
             }
             match Box::pin(self.connect()).await {
                 Ok(opened) if self.prober.borrow().is_much_longer(opened.connect_time) => {
-                    while self.outbox.waiting() > 0 {
-                        sleep(SHORTEST_PAUSE).await;
-                    }
+                    self.await_idle().await;
                     tracing::debug!(node = %self.identity.node, peer = %self.node, "link renewed for a longer route");
                     return opened;
                 }
@@ -777,6 +781,20 @@ impl Link {
             }
             sleep(pause).await;
             pause = (pause * 2).min(LONGEST_ROUTE_PAUSE);
+        }
+    }
+
+    // Waits for an echo while no frame is waiting. It shows that nothing was lost, and leaves little to be overtaken.
+    async fn await_idle(&self) {
+        let expects_echo = || self.prober.borrow().silent_at().is_some();
+        loop {
+            if !expects_echo() {
+                self.send_probe();
+            }
+            self.responded.notified().await;
+            if !expects_echo() && self.outbox.waiting() == 0 {
+                return;
+            }
         }
     }
 
@@ -850,9 +868,7 @@ impl Link {
     }
 
     async fn connect_with(&self, security: Option<&Security>) -> Result<OpenedConnection, LinkError> {
-        let begun = self.links.clock.now();
-        let stream = self.dial().await?;
-        let connect_time = self.links.clock.now().since(begun);
+        let Dialled { stream, connect_time } = self.dial().await?;
         // TLS and Hello each take a round trip, as connecting did.
         let limit = self.connect_timeout().max(4 * duration(connect_time));
         timeout(limit, self.handshake(stream, connect_time, security)).await.map_err(|_| LinkError::HandshakeTimeout)?
@@ -862,7 +878,8 @@ impl Link {
         duration(self.hello_time.borrow().timeout(MIN_CONNECT_TIMEOUT))
     }
 
-    async fn dial(&self) -> Result<TcpStream, LinkError> {
+    async fn dial(&self) -> Result<Dialled, LinkError> {
+        let clock = self.links.clock;
         let limit = self.connect_timeout();
         let first_result = async {
             let addresses = self.resolver.resolve(&self.address).await?;
@@ -873,15 +890,18 @@ impl Link {
                     if index > 0 {
                         sleep(limit / CONNECTS_PER_ATTEMPT * index).await;
                     }
-                    TcpStream::connect(&addresses[..]).await
+                    let begun = clock.now();
+                    let connected = TcpStream::connect(&addresses[..]).await;
+                    connected.map(|stream| Dialled { stream, connect_time: clock.now().since(begun) })
                 });
             }
             connects.join_next().await.expect("there is at least one")?
         };
-        let stream = timeout(limit, first_result).await.map_err(|_| LinkError::ConnectTimeout)??;
-        super::configure_socket(&stream)?;
-        rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT_MILLIS).map_err(std::io::Error::from)?;
-        Ok(stream)
+        let dialled = timeout(limit, first_result).await.map_err(|_| LinkError::ConnectTimeout)??;
+        super::configure_socket(&dialled.stream)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&dialled.stream, TCP_USER_TIMEOUT_MILLIS)
+            .map_err(std::io::Error::from)?;
+        Ok(dialled)
     }
 
     async fn handshake(
