@@ -111,8 +111,8 @@ impl MembershipPlan {
         self.omitted
     }
 
-    /// The event that makes the changes, if there are any. Groups change one after another, because their copies would
-    /// compete for the same nodes.
+    /// The event that makes the changes, if there are any. Data groups change one after another, because their copies
+    /// would compete for the same nodes.
     pub fn event(&self) -> Option<EventRequest> {
         let goals: Vec<_> = self.steps.iter().map(|step| Goal::Members(step.goal.clone())).collect();
         (!goals.is_empty()).then(|| event::request(self.kind, self.subject.clone(), goals))
