@@ -202,6 +202,10 @@ impl<'a> AccessCheck<'a> {
                 _ => {}
             }
         }
+        // Whether a user may name a source must not depend on whether it gives anything.
+        for source in transaction.guards().iter().filter_map(|guard| guard.subject()?.account()) {
+            self.floor(source)?;
+        }
         transaction.refund_proof().map_or(Ok(()), |proof| self.refunds(transaction, proof))
     }
 

@@ -339,7 +339,7 @@ impl<'a> Manifest<'a> {
         let name = self.next_name()?;
         // With this condition, no restore has a page without those before it.
         let conditions = self.last_page.iter().cloned().map(Condition::Committed).collect();
-        let naming = Naming { name: name.clone(), ledgers: Vec::new(), note: note.into(), refund: None };
+        let naming = Naming { name: name.clone(), ledgers: Vec::new(), note: note.into(), refund: None, guards: 0 };
         let page = Transaction { conditions, ..Transaction::default() }.named(naming);
         match self.books.client().transact(&page, Some(self.timeout)).await.status {
             Status::Committed => {

@@ -436,7 +436,7 @@ fn forgeries(caller @ BlockingBooks { cluster, books }: &BlockingBooks<'_>) {
     let genuine = record(caller, "genuine");
     let Operation::Transfer(mut transfer) = genuine.operations[0].1 else { panic!("{genuine:?}") };
     transfer.amount = 1;
-    let naming = Naming { name: parse("forged"), ledgers: Vec::new(), note: genuine.note, refund: None };
+    let naming = Naming { name: parse("forged"), ledgers: Vec::new(), note: genuine.note, refund: None, guards: 0 };
     let forged = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(transfer)]).named(naming);
     assert_eq!(cluster.block_on(cluster.client.transact(&forged, None)).status, Status::Committed);
     caller.expect("forged", &pay("bank bob 50.00"), "conflict shown");

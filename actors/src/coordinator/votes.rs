@@ -104,6 +104,21 @@ impl AttemptState {
         self.given_up.then(|| self.verdict_at_deadline())
     }
 
+    /// The verdict on a transaction with guards. A group whose guard has failed votes for a conflict, which outranks
+    /// every rejection, because the amounts are stale. So only the votes of all groups can reject it.
+    fn guarded_verdict(&self) -> Option<Verdict> {
+        let conflict = Reason::IdConflict.into();
+        if self.begun && self.votes.contains(&Some(VoteKind::No(conflict))) {
+            return Some(Verdict::Reject(conflict));
+        }
+        let is_on_content = |vote: &VoteKind| matches!(vote, VoteKind::Yes | VoteKind::No(_));
+        match self.verdict()? {
+            Verdict::Reject(_) if !self.votes.iter().flatten().all(is_on_content) => Some(Verdict::Abort),
+            Verdict::Reject(_) if self.votes.contains(&None) => self.given_up.then_some(Verdict::Abort),
+            verdict => Some(verdict),
+        }
+    }
+
     /// The verdict when preparing ends with votes missing: a rejection if one is known, and otherwise an abort.
     fn verdict_at_deadline(&self) -> Verdict {
         let rejection = self.votes.iter().flatten().find_map(|vote| match vote {
@@ -194,7 +209,9 @@ impl ServingCoordinator {
         if current.proposed.is_some() {
             return;
         }
-        let Some(mut verdict) = current.verdict() else { return };
+        let has_guards = txn.action.transaction().is_some_and(|transaction| !transaction.guards().is_empty());
+        let verdict = if has_guards { current.guarded_verdict() } else { current.verdict() };
+        let Some(mut verdict) = verdict else { return };
         assert!(current.begun, "a decision never overtakes its Begin");
 
         // Replies can only be checked once all groups have sent theirs, so they may still turn a commit down.
@@ -292,6 +309,21 @@ mod tests {
         let end = |votes: &[Option<VoteKind>]| AttemptState { given_up: true, ..attempt_with(votes) }.verdict();
         assert_eq!(end(&[YES, None]), Some(Verdict::Abort));
         assert_eq!(end(&[None, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
+    }
+
+    #[test]
+    fn a_transaction_with_guards_is_only_rejected_once_all_groups_have_checked_theirs() {
+        let conflict = Reason::IdConflict.into();
+        let stale = Some(VoteKind::No(conflict));
+        let guarded = |votes: &[Option<VoteKind>]| attempt_with(votes).guarded_verdict();
+        assert_eq!(guarded(&[CLOSED, None]), None);
+        assert_eq!(guarded(&[CLOSED, stale, None]), Some(Verdict::Reject(conflict)));
+        assert_eq!(guarded(&[CLOSED, DIE]), Some(Verdict::Abort));
+        assert_eq!(guarded(&[CLOSED, YES]), Some(Verdict::Reject(Reason::Closed.into())));
+        assert_eq!(guarded(&[YES, YES]), Some(Verdict::Commit));
+        let late = AttemptState { given_up: true, ..attempt_with(&[CLOSED, None]) };
+        assert_eq!(late.guarded_verdict(), Some(Verdict::Abort));
+        assert_eq!(AttemptState { begun: false, ..attempt_with(&[None, stale]) }.guarded_verdict(), None);
     }
 
     #[test]

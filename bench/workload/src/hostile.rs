@@ -198,7 +198,7 @@ impl<'a> Hostile<'a> {
             11 => {
                 let name = self.name();
                 let note = self.forged_note().into();
-                let naming = Naming { name, ledgers: vec![LEDGER], note, refund: None };
+                let naming = Naming { name, ledgers: vec![LEDGER], note, refund: None, guards: 0 };
                 let mut transaction = Transaction::default().named(naming);
                 // A note that refers to a missing payment only leaves a record if it asks for a rejection.
                 if self.once_in(2) || transaction.forges_follow_up() {
@@ -350,7 +350,7 @@ impl<'a> Hostile<'a> {
         let note: &'static [u8] =
             self.pick(&[&[][..], &[0], &[0xff; 2_000], &[0x9b, 1], &[0xdd, 0xff, 0xff, 0xff, 0xff]]);
         let ledgers = self.pick(&[&[LEDGER][..], &[LEDGER], &[0, LEDGER, LEDGER]]).to_vec();
-        transaction.named(Naming { name, ledgers, note: note.into(), refund: None })
+        transaction.named(Naming { name, ledgers, note: note.into(), refund: None, guards: 0 })
     }
 
     /// Adds a condition or a key.

@@ -457,7 +457,8 @@ impl PaymentPlan {
         }
         let refund = refund_proof(&inputs.slots, &transaction.operations);
         let encoded = to_vec_with_capacity(&note, TYPICAL_NOTE_BYTES);
-        let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: encoded.into(), refund };
+        let naming =
+            Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: encoded.into(), refund, guards: 0 };
         let transaction = transaction.named(naming);
         match transaction.validation_error() {
             Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),

@@ -98,7 +98,11 @@ fn is_deciding(state: &LedgerState, txn: TxnId) -> bool {
 impl LedgerState {
     /// Outputs a vote of this group. If it is the coordinator, also stores the vote in its record, because a new leader
     /// has no other source for it.
-    fn cast_vote(&mut self, txn: TxnId, attempt: Attempt, vote: VoteKind) -> ApplyOutput {
+    fn cast_vote(&mut self, txn: TxnId, attempt: Attempt, action: &Action, vote: VoteKind) -> ApplyOutput {
+        let vote = match (vote, action.transaction()) {
+            (VoteKind::No(rejection), Some(whole)) => VoteKind::No(self.unless_guard_fails(whole, rejection)),
+            _ => vote,
+        };
         if attempt.home == self.shards.group() {
             self.commits.keep_own_vote(txn, vote);
         }
@@ -189,7 +193,7 @@ impl LedgerState {
             attempt,
             participants,
             txn_age: TxnAge { age, txn },
-            action,
+            action: action.clone(),
             digest,
             needs: LockSet::default(),
             since: self.clock.peek(),
@@ -198,7 +202,7 @@ impl LedgerState {
             claim: CapacityClaim::default(),
         };
         outputs.push(match self.evaluate_prepare(held, &by, deadline) {
-            Some(vote) => self.cast_vote(txn, attempt, vote),
+            Some(vote) => self.cast_vote(txn, attempt, &action, vote),
             None => ApplyOutput::Txn(TxnOutput::Queued { txn, attempt }),
         });
     }
@@ -232,7 +236,7 @@ impl LedgerState {
                 attempt,
                 participants,
                 txn_age: TxnAge { age, txn },
-                action,
+                action: action.clone(),
                 digest,
                 needs: LockSet::default(),
                 since: self.clock.peek(),
@@ -247,7 +251,7 @@ impl LedgerState {
             vote
         };
         if let Some(vote) = vote {
-            outputs.push(self.cast_vote(txn, attempt, vote));
+            outputs.push(self.cast_vote(txn, attempt, &action, vote));
         }
     }
 
@@ -386,7 +390,7 @@ impl LedgerState {
         let held = self.commits.remove_held(txn, &self.shards).expect("a waiting prepare is held");
         assert!(held.waiting.is_some(), "a yes vote is never withdrawn");
         assert_ne!(vote, VoteKind::Yes, "an attempt that holds nothing does not vote yes");
-        outputs.push(self.cast_vote(txn, held.attempt, vote));
+        outputs.push(self.cast_vote(txn, held.attempt, &held.action, vote));
     }
 
     /// Reconsiders a waiting prepare after a change.
@@ -427,10 +431,11 @@ impl LedgerState {
             return self.end_prepare(txn, vote, outputs);
         }
         let held = self.commits.remove_held(txn, &self.shards).expect("the prepare was just looked up");
+        let action = held.action.clone();
         // Its needs may have grown while it waited: by an account that exists now, or by the amount of a pending
         // transfer.
         let vote = self.vote_admitted(Participation { needs, waiting: None, ..Arc::unwrap_or_clone(held) });
-        outputs.push(self.cast_vote(txn, attempt, vote));
+        outputs.push(self.cast_vote(txn, attempt, &action, vote));
     }
 
     /// Coordinator: decides a transaction.

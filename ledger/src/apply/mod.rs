@@ -25,6 +25,7 @@ pub(crate) mod decoded;
 mod departure;
 pub(crate) mod entry;
 mod execute;
+mod guards;
 mod names;
 mod needs;
 mod pending;

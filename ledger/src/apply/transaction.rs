@@ -138,7 +138,7 @@ impl LedgerState {
         let rejection = match error {
             OperationError::Moved => return TransferResult::Moved.into(),
             OperationError::Busy => return TransferResult::Retry.into(),
-            OperationError::Rejected(rejection) => *rejection,
+            OperationError::Rejected(rejection) => self.unless_guard_fails(&queued.transaction, *rejection),
         };
         let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
         // Do not record rejections of read-only transactions: a retry runs them again.

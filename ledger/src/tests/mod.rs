@@ -14,6 +14,7 @@ mod erasure;
 mod fences;
 mod format_versions;
 mod gc;
+mod guards;
 mod handover;
 mod hazards;
 mod homes;

@@ -521,7 +521,7 @@ fn a_condition_is_not_met_by_a_name_that_the_user_cannot_read() {
     ] {
         let mut fixture = LedgerFixture::new(G1);
         let required = name_in(G1, &"long".repeat(63), 0);
-        let naming = Naming { name: required.clone(), ledgers, note: vec![0; 2_000].into(), refund: None };
+        let naming = Naming { name: required.clone(), ledgers, note: vec![0; 2_000].into(), refund: None, guards: 0 };
         assert_eq!(run(&mut fixture, &Transaction::default().named(naming)).result, COMMITTED);
         assert_eq!(matches!(record(&fixture, &required, by), RecordReply::Found(..)), is_met);
 

@@ -26,7 +26,7 @@ pub enum Reason {
     Condition,
     /// The id was cancelled before the transfer arrived.
     Cancelled,
-    /// The id was used before with other content. Not recorded.
+    /// The id was used before with other content, or a [guard](super::Transaction::guards) has failed. Not recorded.
     IdConflict,
     /// A value, or the replies of the transaction, would exceed the size limit.
     TooLarge,
@@ -157,6 +157,9 @@ pub enum Status {
     /// Final: it did not take effect, because its id belongs to another transfer or transaction with different content.
     /// Money may have moved under this id. The outcome is that of the other one, or `None` if it was not found in time.
     /// An earlier attempt of the same payment with different content leads to this, too.
+    ///
+    /// A failed [guard](super::Transaction::guards) also has this status. That is not final: it may hold again when a
+    /// delayed copy arrives.
     IdConflict(Option<Outcome>),
     /// Not final: at level `any`, the write is on the leader's own disk. It may still be rejected, or lost in a
     /// failover.

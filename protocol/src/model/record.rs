@@ -129,12 +129,14 @@ pub struct Naming {
     pub note: Bytes,
     /// Which of its transfers are refunds. These need the permission `Refund` instead of `Pay`.
     pub refund: Option<Box<RefundProof>>,
+    /// How many of its last conditions are [guards](Transaction::guards).
+    pub guards: u16,
 }
-wire_struct!(Naming { name, ledgers, note; refund });
+wire_struct!(Naming { name, ledgers, note; refund, guards });
 
 impl From<TxnName> for Naming {
     fn from(name: TxnName) -> Naming {
-        Naming { name, ledgers: Vec::new(), note: Bytes::new(), refund: None }
+        Naming { name, ledgers: Vec::new(), note: Bytes::new(), refund: None, guards: 0 }
     }
 }
 

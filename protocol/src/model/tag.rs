@@ -206,7 +206,7 @@ impl<'a> Note<'a> {
         note.earlier = reader.optional_text()?;
         note.texts.extend(note.earlier);
         for _ in 0..reader.array_within(0, RecordIndexKeys::STEPS_LIMIT)? {
-            reader.array_of(8)?;
+            let mut more = reader.array_within(8, 9)?;
             let effect = reader.uint()?;
             let ledger = u32::decode(reader)?;
             let accounts = [reader.text()?, reader.text()?];
@@ -220,6 +220,7 @@ impl<'a> Note<'a> {
                 leg: reader.uint()?,
                 slot: reader.uint()?,
             });
+            let _source = reader.trailing_field(&mut more, u32::decode)?;
         }
         let _hold = Option::<u32>::decode(reader)?;
         note.texts.extend(reader.optional_text()?);

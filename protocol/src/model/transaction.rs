@@ -196,6 +196,15 @@ impl Transaction {
         self.naming.as_ref().map(|naming| &naming.name)
     }
 
+    /// The conditions under which its amounts were computed, on the available amounts of accounts in its declared
+    /// ledgers. If one fails, the result is `IdConflict` instead of any rejection, and the name stays free. A guard needs
+    /// the right to debit its account.
+    #[inline]
+    pub fn guards(&self) -> &[Condition] {
+        let count = self.naming.as_ref().map_or(0, |naming| usize::from(naming.guards));
+        &self.conditions[self.conditions.len().saturating_sub(count)..]
+    }
+
     /// Its labels, by account.
     pub fn labels_by_account(&self) -> BTreeMap<AccountId, &Label> {
         self.labels.iter().flat_map(|label| label.accounts().map(move |account| (account, label))).collect()
@@ -436,6 +445,11 @@ impl Transaction {
             return Some(
                 "a refund's proof of ordered transfers and at most 1024 slots, with a condition on its payment",
             );
+        }
+        let is_bound =
+            |guard: &&Condition| matches!(guard, Condition::AvailableAtLeast(_) | Condition::AvailableAtMost(_));
+        if self.guards().iter().filter(is_bound).count() != usize::from(naming.guards) {
+            return Some("guards that are its last conditions, and bound available amounts");
         }
         // Otherwise the readers of other ledgers would see these operations in the record.
         if naming.ledgers.is_empty() && self.operations.iter().any(Operation::lacks_ledger) {

@@ -309,8 +309,13 @@ fn a_forged_note_proves_nothing(cluster: &TestCluster, api: &Api) {
     let [debit, credit] = ["bank", "h28:thief"].map(|name| name.parse::<AccountName>().unwrap().account(978));
     let theft = Transfer { debit, credit, amount: 500, ledger: 978, code: 1, ..Transfer::default() };
     let transaction = Transaction { operations: vec![Operation::Transfer(theft)], ..Transaction::default() };
-    let transaction =
-        transaction.named(Naming { name: forged, ledgers: vec![978], note: record.note.clone(), refund: None });
+    let transaction = transaction.named(Naming {
+        name: forged,
+        ledgers: vec![978],
+        note: record.note.clone(),
+        refund: None,
+        guards: 0,
+    });
     assert_eq!(cluster.block_on(cluster.client.transact(&transaction, None)).status, Status::Committed);
 
     api.pay("h28:forged", &body).assert_problem(422, "idempotency_conflict");

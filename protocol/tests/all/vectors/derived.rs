@@ -21,7 +21,13 @@ pub(super) fn vectors() -> Vec<Value> {
     let plain = transfer();
     let txn = TxnId::from(&transfer());
     let due = Date(1_800_000_000_000_000);
-    let naming = Naming { name: "order-4711".parse().unwrap(), ledgers: vec![840], note: "note".into(), refund: None };
+    let naming = Naming {
+        name: "order-4711".parse().unwrap(),
+        ledgers: vec![840],
+        note: "note".into(),
+        refund: None,
+        guards: 0,
+    };
     let named = Transaction::new(TransferId(0), Vec::new(), vec![Operation::Transfer(plain)]).named(naming);
     let expire = || Expire { id: txn.expiry_id(due), pending: plain.id, debit: plain.debit, credit: plain.credit };
     let chain = vec![Operation::Transfer(plain), Operation::Transfer(largest())];

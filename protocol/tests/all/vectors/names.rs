@@ -78,7 +78,7 @@ pub(super) fn values() -> Vec<Value> {
     let operations =
         vec![Operation::Read(account), Operation::Create(NewAccount::new(account, 978)), Operation::Transfer(dated)];
     let labels = vec![Label::Account { ledger: 978, name }];
-    let naming = Naming { name: order(), ledgers: vec![840], note: "note".into(), refund: None };
+    let naming = Naming { name: order(), ledgers: vec![840], note: "note".into(), refund: None, guards: 0 };
     let named = Transaction { labels, ..Transaction::new(TransferId(0), conditions, operations) }.named(naming);
     let decision = Decision::of(Some(Rejection::new(Reason::NotAHold).or(RejectionCause::Condition(6))), Date(9));
     let rejected = TransferResult::Done(Outcome::Rejected(Reason::NotAHold));

@@ -211,6 +211,7 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
         ledgers: rng.chance(25).then_some(2).into_iter().collect(),
         note,
         refund: None,
+        guards: 0,
     })
 }
 
