@@ -30,7 +30,9 @@ FOR_OPERATORS = ("Activity", "Cluster", "InDoubt")
 
 
 def kind(schema: Schema) -> str:
-    """The name of the schema that it refers to, or its JSON type without null."""
+    """The name of the schema that it refers to, or its JSON type without null. `strings` are one or several."""
+    if schema.get("if") == {"type": "array"} and schema["else"]["type"] == "string":
+        return "strings"
     if "$ref" in schema:
         return schema["$ref"].rsplit("/", 1)[1]
     [single] = [schema["type"]] if isinstance(schema["type"], str) else set(schema["type"]) - {"null"}
@@ -61,7 +63,8 @@ def typescript_type(schema: Schema) -> str:
         name = f"{typescript_type(schema['items'])}[]"
     elif name == "object":
         name = f"Record<string, {typescript_type(schema['additionalProperties'])}>"
-    return {"integer": "number"}.get(name, name) + (" | null" if "null" in schema.get("type", []) else "")
+    types = {"integer": "number", "strings": "string | string[]"}
+    return types.get(name, name) + (" | null" if "null" in schema.get("type", []) else "")
 
 
 def typescript(schemas: dict[str, Schema]) -> str:
@@ -99,7 +102,7 @@ def go_type(schema: Schema) -> str:
     if name == "object":
         return f"map[string]{go_type(schema['additionalProperties'])}"
     formats = {"int64": "int64", "date-time": "time.Time"}
-    types = {"integer": "int", "number": "float64", "boolean": "bool", "string": "string"}
+    types = {"integer": "int", "number": "float64", "boolean": "bool", "string": "string", "strings": "Sources"}
     return formats.get(schema.get("format", "")) or types.get(name) or go_name(name)
 
 
@@ -138,7 +141,7 @@ def python_type(schema: Schema) -> str:
         name = f"list[{python_type(schema['items'])}]"
     elif name == "object":
         name = f"dict[str, {python_type(schema['additionalProperties'])}]"
-    types = {"integer": "int", "number": "float", "boolean": "bool", "string": "str"}
+    types = {"integer": "int", "number": "float", "boolean": "bool", "string": "str", "strings": "str | list[str]"}
     return types.get(name, name) + (" | None" if "null" in schema.get("type", []) else "")
 
 

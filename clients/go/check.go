@@ -61,7 +61,7 @@ func check(value reflect.Value) (err error) {
 		if !utf8.ValidString(value.String()) {
 			return invalid("%.80q is not UTF-8; write such keys and values with Hex", value.String())
 		}
-	case reflect.Pointer:
+	case reflect.Pointer, reflect.Interface:
 		return check(value.Elem())
 	case reflect.Slice:
 		for index := 0; index < value.Len() && err == nil; index++ {
@@ -88,7 +88,7 @@ func check(value reflect.Value) (err error) {
 func checkForm(part any) error {
 	switch it := part.(type) {
 	case NewTransfer:
-		if it.Amount == "all" {
+		if it.Amount == "all" || it.UpTo == "all" {
 			err := invalid("`all` is not an amount; to pay everything that is available, set Sweep instead")
 			err.Code = "invalid_amount"
 			return err

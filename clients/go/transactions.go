@@ -7,6 +7,9 @@ import (
 	"net/url"
 )
 
+// Sources are the accounts that a transfer debits: a string for one, or a []string for several, which pay in turn.
+type Sources = any
+
 // Receipt is a committed transaction.
 type Receipt struct {
 	Transaction

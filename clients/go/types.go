@@ -130,7 +130,8 @@ type ActivityPeriod struct {
 
 // A capture or a reversal, with either `amounts` or `full`. The other members commit together with it.
 type AmountsRequest struct {
-	// One amount for each held transfer to capture, or for each posted transfer to reverse.
+	// One amount for each held transfer to capture, or for each posted transfer to reverse. Each source of a transfer
+	// counts as one, as in the response.
 	Amounts []string `json:"amounts,omitzero"`
 	// Conditions that must all hold before the transaction.
 	Conditions []Condition `json:"conditions,omitzero"`
@@ -949,7 +950,7 @@ type NewHold struct {
 	Seconds int64 `json:"seconds,omitzero"`
 }
 
-// A transfer between two accounts of a ledger, with either `amount` or `sweep`.
+// A transfer within a ledger, with one of `amount`, `up_to` and `sweep`.
 type NewTransfer struct {
 	// An amount that is not negative.
 	Amount string `json:"amount,omitzero"`
@@ -958,15 +959,18 @@ type NewTransfer struct {
 	// `true` posts it even if `from` lacks the money or is frozen. Needs the permission `force`. A request forces all
 	// its transfers from an account, or none, and no hold.
 	Force bool `json:"force,omitzero"`
-	// The account to debit.
-	From string `json:"from"`
+	// The account to debit, or a list of sources. Each in turn gives its available amount, less the transaction's
+	// other transfers from it, and needs the rule `no_overdraft`. But the last source of an `amount` pays the rest
+	// like any other payer. The response has one transfer for each source, even if that gave nothing.
+	From Sources `json:"from"`
 	// The name of a ledger. It is not all digits.
 	Ledger string `json:"ledger"`
-	// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
-	// have the rule `no_overdraft`.
+	// `true` pays everything that `from` has available.
 	Sweep bool `json:"sweep,omitzero"`
 	// The account to credit.
 	To string `json:"to"`
+	// Pays what `from` has available, but at most this. Less is no error, and neither is zero.
+	UpTo string `json:"up_to,omitzero"`
 }
 
 // The final outcome of a transaction.
@@ -1276,6 +1280,8 @@ type Transfer struct {
 	// Your own transfer type.
 	Code   int    `json:"code"`
 	Effect Effect `json:"effect"`
+	// `true` if `from` is a later source of the request's transfer that began in an earlier item.
+	Fallback bool `json:"fallback,omitzero"`
 	// `true` if the transaction forces the debits of `from`.
 	Forced bool `json:"forced,omitzero"`
 	// The debit account. In a reversal, it is the account that pays back.

@@ -13,19 +13,23 @@ use crate::cli::payment::RecordArgs;
 /// `drachma pay`.
 #[derive(Args, Debug)]
 pub(crate) struct PayArgs {
-    /// Account to debit
-    from: AccountRef,
+    /// Account to debit; or several, such as promo,cash, each of which gives what it has in turn
+    #[arg(value_parser = parse_sources)]
+    from: Sources,
     /// Account to credit
     to: AccountRef,
     /// Decimal amount, such as 20.00
-    #[arg(required_unless_present = "sweep", value_parser = parse_amount)]
+    #[arg(required_unless_present_any = ["up_to", "sweep"], value_parser = parse_amount)]
     amount: Option<Amount>,
-    /// The ledger (currency) of both accounts, such as EUR
+    /// The ledger (currency) of the accounts, such as EUR
     #[arg(long, value_parser = ledger_name)]
     ledger: LedgerName,
     #[command(flatten)]
     record: RecordArgs,
-    /// Instead of an amount, pay everything that the debit account has available
+    /// Instead of an amount, pay what is available, but at most this
+    #[arg(long, value_name = "AMOUNT", conflicts_with_all = ["amount", "sweep"], value_parser = parse_amount)]
+    up_to: Option<Amount>,
+    /// Instead of an amount, pay everything that is available
     #[arg(long, conflicts_with = "amount")]
     sweep: bool,
     /// Only reserve the amount, for a time such as 7d; `txn capture` pays it, and `txn release` frees it
@@ -39,17 +43,31 @@ pub(crate) struct PayArgs {
     code: u16,
 }
 
+#[derive(Clone, Debug)]
+struct Sources {
+    first: AccountRef,
+    fallbacks: Vec<AccountRef>,
+}
+
 impl PayArgs {
     pub(crate) fn action(self) -> Result<Action, Failure> {
-        let amount = match (self.amount, self.sweep) {
-            (Some(amount), false) => Quantity::Exactly(amount),
-            (None, true) => Quantity::Sweep,
-            _ => return Err(Failure::usage("a payment has either an amount or --sweep")),
+        let amount = match (self.amount, self.up_to, self.sweep) {
+            (Some(amount), None, false) => Quantity::Exactly(amount),
+            (None, Some(limit), false) => Quantity::UpTo(limit),
+            (None, None, true) => Quantity::Sweep,
+            _ => return Err(Failure::usage("a payment has one of an amount, --up-to and --sweep")),
         };
-        let PayArgs { from, to, ledger, record, hold, force, code, .. } = self;
-        let transfer = Leg { ledger: ledger.into(), from, to, amount, code, force };
+        let PayArgs { from: Sources { first, fallbacks }, to, ledger, record, hold, force, code, .. } = self;
+        let transfer = Leg { ledger: ledger.into(), from: first, fallbacks, to, amount, code, force };
         record.action(Payment { transfers: vec![transfer], hold, ..Payment::default() })
     }
+}
+
+/// No account's name contains a comma.
+fn parse_sources(word: &str) -> Result<Sources, String> {
+    let mut accounts = word.split(',').map(str::parse);
+    let first = accounts.next().expect("even an empty text has one part")?;
+    Ok(Sources { first, fallbacks: accounts.collect::<Result<_, _>>()? })
 }
 
 fn parse_amount(word: &str) -> Result<Amount, String> {

@@ -54,8 +54,13 @@ fn describe(payment: &Payment, erasable: Erasable) -> String {
         effective_at,
     } = payment;
     let mut text = String::new();
-    for Leg { ledger, from, to, amount, code, force } in transfers {
-        let amount = if let Quantity::Exactly(amount) = amount { shortest(*amount) } else { "all".to_owned() };
+    for Leg { ledger, from, fallbacks, to, amount, code, force } in transfers {
+        let from = fallbacks.iter().fold(from.to_string(), |earlier, source| format!("{earlier},{source}"));
+        let amount = match amount {
+            Quantity::Exactly(amount) => shortest(*amount),
+            Quantity::UpTo(limit) => format!("up_to {}", shortest(*limit)),
+            Quantity::Sweep => "all".to_owned(),
+        };
         let force = if *force { " force" } else { "" };
         text += &format!("pay {ledger} {from} {to} {amount} {code}{force};");
     }

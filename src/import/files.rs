@@ -98,6 +98,7 @@ fn csv_row(file: &str, row: PaymentRow) -> Result<FileRow<'_>, Failure> {
     let transfer = Leg {
         ledger: ledger.into(),
         from: from.parse().map_err(|error| invalid(&from, error))?,
+        fallbacks: Vec::new(),
         to: to.parse().map_err(|error| invalid(&to, error))?,
         amount: Quantity::Exactly(amount.parse().map_err(|error| invalid(&amount, error))?),
         code,

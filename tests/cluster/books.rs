@@ -23,14 +23,17 @@ fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
     text.parse().unwrap()
 }
 
-/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
+/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep, promo+cash shop 5.00`.
 fn pay(text: &str) -> Payment {
     Payment::of(text.split(", ").map(|leg| {
         let words: Vec<_> = leg.split(' ').collect();
-        match words[2] {
-            "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
-            amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
-        }
+        let mut sources = words[0].split('+');
+        let from = sources.next().unwrap();
+        let leg = match words[2] {
+            "sweep" => Leg::sweep("EUR", from, words[1]),
+            amount => Leg::parse("EUR", from, words[1], amount),
+        };
+        sources.try_fold(leg.unwrap(), Leg::then_from).unwrap()
     }))
 }
 
@@ -152,6 +155,38 @@ fn payments_by_name() {
     assert_eq!(total.debits.units.to_u128(), Some(accounts.iter().map(|account| account.raw.debits_posted).sum()));
     reports(&caller, &accounts);
     cluster.run_cli(0, "cluster audit");
+}
+
+#[test]
+fn concurrent_payments_from_several_sources_and_concurrent_sweeps_are_never_rejected() {
+    let cluster = TestCluster::secure("several_sources", &["till --role pay --names all"]);
+    let caller = BlockingBooks { cluster: &cluster, books: Books::new(cluster.client.clone()) };
+    cluster.run_cli(0, "ledger define EUR --number 978 --scale 2");
+    cluster.run_cli(0, "account create bank --ledger EUR --rule none");
+    caller.open("cash promo shop");
+    cluster.run_cli(0, "account move promo g1 --ledger EUR");
+    cluster.run_cli(0, "account move cash g2 --ledger EUR");
+    caller.expect("gift", &pay("bank promo 10.50"), "10.50");
+    // The number of payments with each result. On a busy machine, some may need another call.
+    let race = |prefix: &str, text: &str| {
+        let names = || (0..50).map(|index| format!("{prefix}-{index}"));
+        caller.race(names().map(|name| (name, pay(text))));
+        let mut counts = std::collections::BTreeMap::new();
+        for name in names() {
+            *counts.entry(describe(&caller.pay(&name, &pay(text)))).or_insert(0) += 1;
+        }
+        counts.iter().map(|(result, count)| format!("{count} of {result}")).collect::<Vec<_>>()
+    };
+    assert_eq!(race("order", "promo+cash shop 1.00"), ["39 of 0.00 1.00", "1 of 0.50 0.50", "10 of 1.00 0.00"]);
+    assert_eq!(race("payout", "shop bank sweep"), ["49 of 0.00", "1 of 50.00"]);
+
+    caller.expect("too-much", &pay("promo+cash shop 60.51"), "exceeds_credits /transfers/0 cash");
+    caller.expect("twice", &pay("cash+cash shop 1.00"), "refused invalid");
+    caller.expect("other-ledger", &pay("cash+~1 shop 1.00"), "refused invalid");
+    let till = BlockingBooks { cluster: &cluster, books: Books::new(cluster.client_as("till")) };
+    till.expect("on-credit", &pay("cash+bank shop 1.00"), "refused denied");
+    cluster.assert_cli(0, "pay promo,cash shop --up-to 99.00 --ledger EUR --name rest", "60.50");
+    assert_eq!(caller.available("promo cash shop"), "0.00 0.00 60.50");
 }
 
 /// Reports and sorted lists agree with the accounts, after all shards have moved.

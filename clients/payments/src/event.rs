@@ -242,7 +242,16 @@ impl EventLookupResults {
         let ledger = self.ledgers.by_number(transfer.ledger);
         let from = self.name(transfer.debit);
         let to = self.name(transfer.credit);
-        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect, forced: false }
+        Line {
+            amount: ledger.amount(transfer.amount),
+            ledger,
+            from,
+            to,
+            code: transfer.code,
+            effect,
+            forced: false,
+            fallback: false,
+        }
     }
 }
 

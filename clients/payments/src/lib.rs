@@ -11,7 +11,7 @@
 //! | `calendar`, `dates` | what plain dates mean, and which effective dates are refused as likely mistakes |
 //! | `view`, `error` | what they get back |
 //! | `payer`, `lookup`, `question` | the state machines that make and look up a payment |
-//! | `plan`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
+//! | `plan`, `sources`, `slots` | the transaction for a request, given the available amounts and the earlier reversals |
 //! | `update` | the operations that change accounts, and force transfers |
 //! | `criteria`, `lister` | lists of transactions: their filters, and the state machine that reads a page |
 //! | `note`, `stored` | the note in a record, its verification, and the receipt |
@@ -39,6 +39,7 @@ mod question;
 mod report;
 mod request;
 mod slots;
+mod sources;
 mod statement;
 mod stored;
 #[cfg(test)]

@@ -104,6 +104,8 @@ pub(crate) struct NoteStep {
     pub(crate) leg: u32,
     /// Makes the id of a hold or reversal unique. A capture or release has that of the hold.
     pub(crate) slot: u32,
+    /// The position of `from` among the sources of the request's transfer; 0 in a derived step.
+    pub(crate) source: u32,
 }
 
 impl NoteStep {
@@ -127,15 +129,16 @@ impl NoteStep {
 
 impl Encode for NoteStep {
     fn encode(&self, out: &mut Vec<u8>) {
-        let NoteStep { effect, ledger, from, to, amount, code, leg, slot } = self;
+        let NoteStep { effect, ledger, from, to, amount, code, leg, slot, source } = self;
         let tag = (1u8..).zip(EFFECTS).find_map(|(tag, known)| (known == *effect).then_some(tag));
-        Fields(&[&tag, ledger, from, to, amount, code, leg, slot]).encode(out);
+        let fields: [&dyn Encode; 9] = [&tag, ledger, from, to, amount, code, leg, slot, source];
+        Fields(&fields[..8 + usize::from(*source > 0)]).encode(out);
     }
 }
 
 impl Decode for NoteStep {
     fn decode(reader: &mut Reader<'_>) -> Result<NoteStep, DecodeError> {
-        reader.array_of(8)?;
+        let mut more = reader.array_within(8, 9)?;
         let tag = u8::decode(reader)?;
         let effect = *EFFECTS.get(usize::from(tag).wrapping_sub(1)).ok_or(DecodeError::Tag(tag.into()))?;
         let ledger = u32::decode(reader)?;
@@ -156,6 +159,7 @@ impl Decode for NoteStep {
             code,
             leg: Decode::decode(reader)?,
             slot: Decode::decode(reader)?,
+            source: reader.trailing_field(&mut more, Decode::decode)?,
         })
     }
 }
@@ -175,8 +179,8 @@ pub(crate) struct Note {
     /// Whether the payment is *doomed*: the client has found it impossible, and asks the engine to record a rejection.
     /// It then has no operations.
     pub(crate) is_doomed: bool,
-    /// If it is doomed: the step that dooms it. Otherwise: the index of the first condition that guards its sweeps, if
-    /// it has any. Such conditions come last, and stand for its own steps, in order.
+    /// If it is doomed: the step that dooms it. Otherwise only version 0.4.0 and earlier have set it: to the index of the
+    /// first condition on a swept amount. Those conditions came last, and stood for its own steps, in order.
     pub(crate) culprit: Option<u32>,
 }
 
@@ -220,6 +224,13 @@ impl Note {
     /// The steps that this payment holds or posts itself.
     pub(crate) fn own_steps(&self) -> &[NoteStep] {
         &self.steps[self.steps.iter().take_while(|step| step.is_derived()).count()..]
+    }
+
+    /// The index of the request's transfer to which a step belongs, unless the step is derived.
+    pub(crate) fn transfer_of(&self, step: usize) -> Option<usize> {
+        let own = self.own_steps();
+        let position = step.checked_sub(self.steps.len() - own.len())?;
+        own.iter().take(position + 1).filter(|step| step.source == 0).count().checked_sub(1)
     }
 
     /// The operations of the payment with this name, each with the index of its step.

@@ -38,6 +38,8 @@ pub struct Payer<'a> {
     local_reads: LocalReads,
     // Whether the transaction that is being planned depends on a local read of slots.
     has_local_slots: bool,
+    // Whether it has sent guards. Those may fail and later hold again, so a delayed copy can commit after a conflict.
+    has_sent_guards: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -84,8 +86,8 @@ enum Phase {
     Bound(usize, AccountId),
     /// Earlier reversals.
     Slots(SlotScan),
-    /// The accounts of the sweeps.
-    Swept,
+    /// The sources of the transfers whose amounts depend on balances.
+    Sources,
     /// The accounts that this full reversal credits. It was planned from a local read, so it may be too large.
     Credited(Box<PlannedTransaction>),
     /// The result of this transaction.
@@ -155,7 +157,13 @@ impl<'a> Payer<'a> {
     pub fn new(name: &TxnName, payment: Cow<'a, Payment>, now: Date) -> Result<Payer<'a>, Error> {
         plan::check(name, &payment)?;
         let call = Call { name: name.clone(), payment, now, ledgers: Ledgers::default() };
-        Ok(Payer { stage: call.resolve()?, call, local_reads: LocalReads::Unused, has_local_slots: false })
+        Ok(Payer {
+            stage: call.resolve()?,
+            call,
+            local_reads: LocalReads::Unused,
+            has_local_slots: false,
+            has_sent_guards: false,
+        })
     }
 
     /// The next request for the driver. It stays the same until it is answered.
@@ -168,7 +176,7 @@ impl<'a> Payer<'a> {
             Stage::Original(of) => DriverRequest::Record(of),
             Stage::Planned(_, Phase::Bound(_, account)) => DriverRequest::Accounts(vec![*account]),
             Stage::Planned(attempt, Phase::Slots(scan)) => DriverRequest::Outcomes(scan.ids(&attempt.inputs.slots)),
-            Stage::Planned(attempt, Phase::Swept) => DriverRequest::Accounts(attempt.plan.sweeps().collect()),
+            Stage::Planned(attempt, Phase::Sources) => DriverRequest::Accounts(attempt.plan.sources()),
             Stage::Planned(_, Phase::Credited(planned)) => DriverRequest::Accounts(planned.credited()),
             Stage::Planned(_, Phase::Sent(sent)) => DriverRequest::Transact(&sent.transaction),
             Stage::Planned(_, Phase::ExistingRecord(_)) => DriverRequest::ExistingRecord(&self.call.name),
@@ -214,7 +222,15 @@ impl<'a> Payer<'a> {
     pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {
         let was_sent = matches!(self.stage, Stage::Planned(_, Phase::Sent(_)));
         let has_read = answer.is_ok() && !was_sent;
+        let had_guards = matches!(
+            &self.stage,
+            Stage::Planned(_, Phase::Sent(sent)) if !sent.transaction.guards().is_empty()
+        );
         let mut next = self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer);
+        if self.has_sent_guards {
+            next = next.map_err(in_doubt);
+        }
+        self.has_sent_guards |= had_guards;
         // In these cases the call has had no effect, so it can begin again.
         let needs_confirmation = self.local_reads == LocalReads::Used && (declines(&next) || has_read && next.is_err());
         if planted!(Bug::LocalReadRefuses => false, else needs_confirmation) {
@@ -322,10 +338,8 @@ impl Call<'_> {
 
     fn begin_attempt(&self, original: Option<&VerifiedRecord>, refusal: Option<Error>) -> Result<Stage, Error> {
         let plan = PaymentPlan::new(&self.name, &self.payment, &self.ledgers, original)?;
-        let attempt = Box::new(Attempt {
-            inputs: PlanInputs { bounds_pending_debits: true, guards_sweeps: true, ..plan.initial_inputs() },
-            plan,
-        });
+        let attempt =
+            Box::new(Attempt { inputs: PlanInputs { bounds_pending_debits: true, ..plan.initial_inputs() }, plan });
         let refusal = refusal.or_else(|| dates::refusal(&self.payment, original, self.now));
         let phase = match refusal.or_else(|| attempt.plan.metadata_refusal()) {
             None => attempt.check_bounds(self, 0)?,
@@ -370,11 +384,11 @@ impl Attempt {
             (Phase::Slots(scan), Ok(DriverResponse::Outcomes(found))) => {
                 match scan.take(&mut self.inputs.slots, &found)? {
                     Some(scan) => Phase::Slots(scan),
-                    None => self.read_swept()?,
+                    None => self.read_sources()?,
                 }
             }
-            (Phase::Swept, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sweeps().count() => {
-                self.inputs.swept = found;
+            (Phase::Sources, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sources().len() => {
+                self.inputs.sources = found.into_iter().flatten().map(|account| (account.id, account)).collect();
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
                 self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))
@@ -429,11 +443,11 @@ impl Attempt {
     }
 
     fn read_slots(&self) -> Result<Phase, Error> {
-        SlotScan::new(&self.inputs.slots).map_or_else(|| self.read_swept(), |scan| Ok(Phase::Slots(scan)))
+        SlotScan::new(&self.inputs.slots).map_or_else(|| self.read_sources(), |scan| Ok(Phase::Slots(scan)))
     }
 
-    fn read_swept(&self) -> Result<Phase, Error> {
-        if self.plan.sweeps().next().is_some() { Ok(Phase::Swept) } else { self.send() }
+    fn read_sources(&self) -> Result<Phase, Error> {
+        if self.plan.has_draws() { Ok(Phase::Sources) } else { self.send() }
     }
 
     fn send(&self) -> Result<Phase, Error> {
@@ -441,7 +455,7 @@ impl Attempt {
         Ok(Phase::Sent(Box::new(PlannedTransaction { transaction, note })))
     }
 
-    /// The name is free after a conflict, so another transaction has taken a slot.
+    /// The name is free after a conflict, so another transaction has taken a slot, or changed a source.
     fn retry_after_race(&mut self) -> Result<Phase, Error> {
         self.inputs.round += 1;
         let next = if self.inputs.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };

@@ -2,19 +2,19 @@
 //!
 //! A [`PaymentPlan`] has everything that follows from the request and from facts that never change. [`PlanInputs`] are
 //! the rest: available amounts, and earlier reversals. They may be out of date when the transaction arrives, and that
-//! is safe. A sweep that has read too much is rejected by a condition. A reversal that has missed another one finds its
+//! is safe. A split that has gone stale fails a guard. A reversal that has missed another one finds its
 //! slot taken.
 //!
 //! A *step* is one transfer in the payment's note. *Derived* steps capture, release or reverse the transfers of an
-//! earlier payment. A *sweep* transfers an account's whole available amount. A *slot* is the number from which the id
+//! earlier payment. A *draw* is a transfer whose amounts depend on balances. A *slot* is the number from which the id
 //! of a hold or reversal is derived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{
-    Account, Balance, BalanceCondition, Condition, Flags, HeldCondition, Label, Naming, NewAccount, OPERATIONS_LIMIT,
-    Operation, Reason, Transaction, TxnName, WITHHELD_DIGEST,
+    Account, BalanceCondition, Condition, HeldCondition, Label, Naming, NewAccount, OPERATIONS_LIMIT, Operation,
+    Reason, Transaction, TxnName, WITHHELD_DIGEST,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::Date;
@@ -28,6 +28,7 @@ use crate::request::{
     Quantity, REFERENCE_LIMIT, Write,
 };
 use crate::slots::{REVERSALS_LIMIT, ReversalSlots, refund_proof};
+use crate::sources::{Demand, Draw, Splitter};
 use crate::stored::VerifiedRecord;
 use crate::update;
 use crate::view::{Effect, Ledgers, ReceiptKind};
@@ -37,27 +38,25 @@ const TYPICAL_NOTE_BYTES: usize = 256;
 
 /// The state on which a plan depends.
 pub(crate) struct PlanInputs {
-    /// The account of each of [`PaymentPlan::sweeps`], if it exists.
-    pub(crate) swept: Vec<Option<Account>>,
+    /// Those of [`PaymentPlan::sources`] that exist.
+    pub(crate) sources: BTreeMap<AccountId, Account>,
     /// For a reversal: the slots of each derived step.
     pub(crate) slots: Vec<ReversalSlots>,
-    /// The number of earlier attempts that found an id taken.
+    /// The number of earlier attempts that have lost a race.
     pub(crate) round: u32,
     /// The slot of its holds: 0 at first, and a random one after each such attempt.
     pub(crate) slot: u32,
     /// Whether conditions on held amounts are sent as conditions on pending debits. The digest always covers the held
     /// amounts, so that older records still match.
     pub(crate) bounds_pending_debits: bool,
-    /// Whether each sweep has a condition on the amount that it has read. Payments in old backups lack it.
-    pub(crate) guards_sweeps: bool,
 }
 
 /// Why the client has found a payment impossible.
 #[derive(Clone, Copy)]
-struct ClientRejection {
-    reason: Reason,
+pub(crate) struct ClientRejection {
+    pub(crate) reason: Reason,
     /// The index of the step that is to blame, if a single one is.
-    step: Option<usize>,
+    pub(crate) step: Option<usize>,
 }
 
 /// A valid request in smallest units.
@@ -67,8 +66,8 @@ pub(crate) struct PaymentPlan {
     note: Note,
     // The keys of the note's metadata that come from the earlier payment.
     inherited_keys: Vec<String>,
-    // The indexes of the steps that sweep.
-    sweeps: Vec<usize>,
+    // In the order in which they are split.
+    draws: Vec<Draw>,
     is_full_reversal: bool,
     is_forced: bool,
     slots: Vec<ReversalSlots>,
@@ -100,6 +99,11 @@ pub(crate) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
     ];
     if let Some((list, count)) = lists.into_iter().find(|(_, count)| *count > LEGS_LIMIT) {
         return Err(invalid(format_args!("/{list}"), format!("at most {LEGS_LIMIT} are allowed, not {count}")));
+    }
+    if payment.source_count() > LEGS_LIMIT {
+        let detail =
+            format!("all transfers together have at most {LEGS_LIMIT} sources, not {}", payment.source_count());
+        return Err(invalid("/transfers", detail));
     }
     if *action == Action::Pay && transfers.is_empty() && create.is_empty() && update.is_empty() && writes.is_empty() {
         return Err(invalid(
@@ -196,7 +200,7 @@ impl PaymentPlan {
             name: name.clone(),
             note,
             inherited_keys: Vec::new(),
-            sweeps: Vec::new(),
+            draws: Vec::new(),
             is_full_reversal: matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. }),
             is_forced: payment.force,
             slots: Vec::new(),
@@ -264,6 +268,7 @@ impl PaymentPlan {
                 amount: 0,
                 leg,
                 slot: 0,
+                source: 0,
                 ..*step
             };
             (original.reversible_steps().map(back).collect(), Reason::NotReversible)
@@ -271,6 +276,7 @@ impl PaymentPlan {
             let end = |step: &NoteStep| NoteStep {
                 effect,
                 slot: if step.amount > 0 { step.slot } else { NOT_HELD },
+                source: 0,
                 ..step.clone()
             };
             (original.held_steps().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
@@ -303,31 +309,65 @@ impl PaymentPlan {
         for (index, transfer) in payment.transfers.iter().enumerate() {
             let bad = |detail| bad_amount(format!("/transfers/{index}/amount"))(detail);
             let (ledger, scale) = ledgers.number_and_scale(&transfer.ledger);
-            let leg = self.note.steps.len();
-            let from = Party::new(transfer.from.clone(), ledger);
-            let to = Party::new(transfer.to.clone(), ledger);
-            let amount = match transfer.amount {
-                Quantity::Exactly(amount) => amount.units(scale).map_err(bad)?,
-                Quantity::Sweep if self.sweeps().any(|account| account == from.id) => {
-                    return Err(bad(format!("only one transfer from {} can be a sweep", transfer.from)));
+            let demand = match transfer.amount {
+                Quantity::Exactly(amount) => Demand::Exactly(amount.units(scale).map_err(bad)?),
+                Quantity::UpTo(limit) => {
+                    Demand::UpTo(limit.units(scale).map_err(bad_amount(format!("/transfers/{index}/up_to")))?)
                 }
-                Quantity::Sweep => {
-                    self.sweeps.push(leg);
-                    0
-                }
+                Quantity::Sweep => Demand::Everything,
             };
-            self.note.steps.push(NoteStep {
-                effect,
-                ledger,
-                from,
-                to,
-                amount,
-                code: transfer.code,
-                leg: leg as u32,
-                slot: 0,
-            });
+            let fixed = match demand {
+                Demand::Exactly(amount) if transfer.fallbacks.is_empty() => Some(amount),
+                _ => None,
+            };
+            let first = self.note.steps.len();
+            for (source, from) in (0..).zip(transfer.sources()) {
+                self.note.steps.push(NoteStep {
+                    effect,
+                    ledger,
+                    from: Party::new(from.clone(), ledger),
+                    to: Party::new(transfer.to.clone(), ledger),
+                    amount: fixed.unwrap_or(0),
+                    code: transfer.code,
+                    leg: self.note.steps.len() as u32,
+                    slot: 0,
+                    source,
+                });
+            }
+            if fixed.is_none() {
+                self.add_draw(Draw { transfer: index, steps: first..self.note.steps.len(), demand })?;
+            }
         }
+        // A sweep takes what all other transfers leave.
+        self.draws.sort_by_key(|draw| draw.demand == Demand::Everything);
         Ok(())
+    }
+
+    fn add_draw(&mut self, draw: Draw) -> Result<(), Error> {
+        let steps = &self.note.steps;
+        let sweeps = |draw: &Draw, account| {
+            draw.demand == Demand::Everything && steps[draw.steps.clone()].iter().any(|step| step.from.id == account)
+        };
+        for index in draw.steps.clone() {
+            let NoteStep { from, to, .. } = &steps[index];
+            if steps[draw.steps.start..index].iter().any(|earlier| earlier.from.id == from.id) {
+                return Err(invalid(draw.pointer(index), format!("{} is named twice as a source", from.name)));
+            }
+            if from.id == to.id && !draw.is_plain_sweep() {
+                return Err(invalid(draw.pointer(index), format!("{} cannot pay itself", from.name)));
+            }
+            if draw.demand == Demand::Everything && self.draws.iter().any(|other| sweeps(other, from.id)) {
+                let detail = format!("only one transfer from {} can be a sweep", from.name);
+                return Err(bad_amount(format!("/transfers/{}/amount", draw.transfer))(detail));
+            }
+        }
+        self.draws.push(draw);
+        Ok(())
+    }
+
+    /// The draw to which a step belongs, if any.
+    fn draw_of(&self, step: usize) -> Option<&Draw> {
+        self.draws.iter().find(|draw| draw.steps.contains(&step))
     }
 
     /// Adds creations and conditions.
@@ -377,9 +417,13 @@ impl PaymentPlan {
         encode_array_len(&mut bytes, 1 + rest.len() + usize::from(updates.is_some()));
         encode_array_len(&mut bytes, self.note.own_steps().len());
         for step in self.note.own_steps() {
-            let is_sweep = self.sweeps.contains(&(step.leg as usize));
-            let amount = (!is_sweep).then_some(step.amount);
-            Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
+            let draw = self.draw_of(step.leg as usize);
+            let amount = draw.map_or(Some(step.amount), |draw| draw.demand.limit());
+            let is_exact = draw.is_none_or(|draw| matches!(draw.demand, Demand::Exactly(_)));
+            let fields: [&dyn Encode; 7] =
+                [&step.ledger, &step.from.id, &step.to.id, &amount, &step.code, &step.source, &is_exact];
+            let count = if draw.is_none_or(Draw::is_plain_sweep) { 5 } else { 7 };
+            Fields(&fields[..count]).encode(&mut bytes);
         }
         for field in &rest {
             field.encode(&mut bytes);
@@ -404,15 +448,21 @@ impl PaymentPlan {
         !self.updates.is_empty()
     }
 
-    /// The accounts whose available amounts it needs.
-    pub(crate) fn sweeps(&self) -> impl Iterator<Item = AccountId> {
-        self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
+    /// The accounts whose available amounts it needs, each once.
+    pub(crate) fn sources(&self) -> Vec<AccountId> {
+        let steps = self.draws.iter().flat_map(|draw| &self.note.steps[draw.steps.clone()]);
+        let mut seen = BTreeSet::new();
+        steps.map(|step| step.from.id).filter(|account| seen.insert(*account)).collect()
+    }
+
+    pub(crate) fn has_draws(&self) -> bool {
+        !self.draws.is_empty()
     }
 
     /// The inputs before anything is read.
     pub(crate) fn initial_inputs(&self) -> PlanInputs {
         let slots = self.slots.clone();
-        PlanInputs { swept: Vec::new(), slots, round: 0, slot: 0, bounds_pending_debits: false, guards_sweeps: false }
+        PlanInputs { sources: BTreeMap::new(), slots, round: 0, slot: 0, bounds_pending_debits: false }
     }
 
     /// The transaction to send, and its note.
@@ -421,14 +471,16 @@ impl PaymentPlan {
         for step in note.steps.iter_mut().filter(|step| step.effect == Effect::Held) {
             step.slot = inputs.slot;
         }
-        let rejection = self
-            .rejection
-            .or(self.resolve_reversals(&mut note.steps, inputs))
-            .or(self.resolve_sweeps(&mut note.steps, &inputs.swept)?);
+        let rejection = self.rejection.or(self.resolve_reversals(&mut note.steps, inputs));
+        let mut splitter = Splitter::new(&inputs.sources, &self.creations);
+        for draw in &self.draws {
+            splitter.split(draw, &mut note.steps)?;
+        }
 
         // An impossible payment is still sent, so that its name gets a permanent outcome.
         let mut transaction = Transaction::default();
-        if let Some(ClientRejection { reason, step }) = rejection {
+        let mut guards = 0;
+        if let Some(ClientRejection { reason, step }) = rejection.or(splitter.rejection) {
             note.is_doomed = true;
             note.culprit = step.map(|step| step as u32);
             transaction.conditions.push(Condition::Never(reason));
@@ -443,13 +495,8 @@ impl PaymentPlan {
             };
             transaction.conditions = self.conditions.iter().map(to_send).collect();
             transaction.labels = self.labels.clone();
-            let guards = if planted!(Bug::SweepUnguarded => false, else inputs.guards_sweeps) {
-                self.guards(&note, &inputs.swept)
-            } else {
-                Vec::new()
-            };
-            note.culprit = (!guards.is_empty()).then_some(transaction.conditions.len() as u32);
-            transaction.conditions.extend(guards);
+            guards = splitter.guards.len() as u16;
+            transaction.conditions.extend(splitter.guards);
         }
         if transaction.conditions.len() + transaction.operations.len() > OPERATIONS_LIMIT {
             let detail = format!("a transaction has at most {OPERATIONS_LIMIT} parts in all; split it");
@@ -458,7 +505,7 @@ impl PaymentPlan {
         let refund = refund_proof(&inputs.slots, &transaction.operations);
         let encoded = to_vec_with_capacity(&note, TYPICAL_NOTE_BYTES);
         let naming =
-            Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: encoded.into(), refund, guards: 0 };
+            Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: encoded.into(), refund, guards };
         let transaction = transaction.named(naming);
         match transaction.validation_error() {
             Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),
@@ -487,58 +534,6 @@ impl PaymentPlan {
         rejection.or((self.is_full_reversal && is_spent).then_some(nothing_left))
     }
 
-    /// Gives each sweep its amount.
-    fn resolve_sweeps(
-        &self,
-        steps: &mut [NoteStep],
-        accounts: &[Option<Account>],
-    ) -> Result<Option<ClientRejection>, Error> {
-        let mut rejection = None;
-        for (&index, account) in self.sweeps.iter().zip(accounts) {
-            let NoteStep { ref from, ledger, .. } = steps[index];
-            let new = self.creations.iter().find(|new| new.id == from.id).map(|new| Account::from(*new));
-            let Some(account) = account.or(new).filter(|account| account.ledger == ledger) else {
-                // The engine would not notice: a transfer of zero is not sent.
-                let reason = if account.is_some() { Reason::LedgerMismatch } else { Reason::NoSuchAccount };
-                rejection.get_or_insert(ClientRejection { reason, step: Some(index) });
-                continue;
-            };
-            if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
-                let own = index - (steps.len() - self.note.own_steps().len());
-                let detail = format!(
-                    "a sweep needs an account without overdraft, or two sweeps could both pay; {} allows it",
-                    from.name
-                );
-                return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));
-            }
-            // Captures and releases are not subtracted, because their amounts are already part of `held`.
-            let uses_funds = |step: &&NoteStep| {
-                step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released)
-            };
-            let held = planted!(Bug::SweepIgnoresHolds => 0, else account.debits_pending);
-            let others = steps.iter().filter(uses_funds).fold(held, |sum, step| sum.saturating_add(step.amount));
-            steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
-        }
-        Ok(rejection)
-    }
-
-    /// For each sweep above zero, a condition that the amount which it has read is still available. The account's rule
-    /// is not enough: with an overdraft limit or a forced debit, two concurrent sweeps would both pay.
-    ///
-    /// Records do not store conditions, so the index of a failed one must identify its step. Therefore each step
-    /// between the sweeps gets a condition that always holds.
-    fn guards(&self, note: &Note, accounts: &[Option<Account>]) -> Vec<Condition> {
-        const LEAST: Balance = Balance { negative: true, magnitude: u128::MAX };
-        let mut guards = Vec::new();
-        for (&index, account) in self.sweeps.iter().zip(accounts) {
-            let Some(account) = account.filter(|_| note.steps[index].amount > 0) else { continue };
-            let at_least = |balance| Condition::AvailableAtLeast(BalanceCondition { account: account.id, balance });
-            guards.resize(index - (note.steps.len() - note.own_steps().len()), at_least(LEAST));
-            guards.push(at_least(account.available()));
-        }
-        guards
-    }
-
     /// Whether only the digest, which was withheld, could tell a record from that of this request.
     pub(crate) fn needs_digest_of(&self, stored: &VerifiedRecord) -> bool {
         let Some(note) = stored.note.as_ref().filter(|note| note.digest == WITHHELD_DIGEST) else { return false };
@@ -551,9 +546,11 @@ impl PaymentPlan {
     pub(crate) fn is_answered_by(&self, stored: &VerifiedRecord) -> bool {
         let Some(other) = &stored.note else { return false };
         let is_same = |(index, (own, recorded)): (usize, (&NoteStep, &NoteStep))| {
-            let is_swept = planted!(Bug::SweepReplayConflicts => false, else self.sweeps.contains(&index));
-            let may_differ = is_swept || (self.is_full_reversal && own.is_derived());
-            let identity = |step: &NoteStep| (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg);
+            let is_drawn = planted!(Bug::SweepReplayConflicts => false, else self.draw_of(index).is_some());
+            let may_differ = is_drawn || (self.is_full_reversal && own.is_derived());
+            let identity = |step: &NoteStep| {
+                (step.effect, step.ledger, step.from.id, step.to.id, step.code, step.leg, step.source)
+            };
             identity(own) == identity(recorded) && (may_differ || own.amount == recorded.amount)
         };
         let own = &self.note;
@@ -570,6 +567,7 @@ impl PaymentPlan {
             && has_metadata
             && own.steps.len() == other.steps.len()
             && own.steps.iter().zip(&other.steps).enumerate().all(is_same)
+            && self.draws.iter().all(|draw| draw.allows(&other.steps))
             && (other.is_doomed || (stored.creations().eq(&self.creations) && has_updates))
     }
 }

@@ -15,7 +15,7 @@ use crate::amount::Amount;
 use crate::cursor::{Cursor, CursorKind};
 
 /// Maximum number of transfers in a payment, and of its created accounts, its updates, its conditions and its writes,
-/// each.
+/// each. A transfer counts once for each of its sources.
 pub const LEGS_LIMIT: usize = 100;
 /// Maximum length of a reference in UTF-8 bytes.
 pub const REFERENCE_LIMIT: usize = 255;
@@ -229,8 +229,9 @@ impl AccountUpdate {
 pub enum Quantity {
     /// This amount. Zero is accepted, and posts nothing.
     Exactly(Amount),
-    /// The available amount of the paying account, less the payment's other transfers from it. The account must have
-    /// [`Rule::NoOverdraft`]; its overdraft limit is not used. A concurrent debit may get the payment rejected.
+    /// As much as the sources have available, but at most this. Less is no error, and neither is zero.
+    UpTo(Amount),
+    /// Everything that the sources have available.
     Sweep,
 }
 
@@ -241,20 +242,29 @@ impl From<Amount> for Quantity {
 }
 
 /// One transfer of a payment.
+///
+/// Its *sources* are `from` and the `fallbacks`. Each in turn gives its available amount, less the payment's other
+/// transfers from it. A source must have [`Rule::NoOverdraft`], and its overdraft limit is not used. But the last source
+/// of an exact amount pays the rest like any other payer.
+///
+/// The receipt has one transfer for each source, even if that gave nothing. A capture or reversal takes one amount for
+/// each of these.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Leg {
     /// The ledger of both accounts.
     pub ledger: LedgerRef,
     /// The account to debit, which pays.
     pub from: AccountRef,
+    /// The accounts that pay what `from` lacks, in this order.
+    pub fallbacks: Vec<AccountRef>,
     /// The account to credit, which is paid.
     pub to: AccountRef,
-    /// An exact amount, or a sweep of `from`.
+    /// How much it takes from all sources together.
     pub amount: Quantity,
     /// Your own transfer type.
     pub code: u16,
-    /// Whether it passes even if `from` lacks the money or is frozen. Needs the permission `force`. A payment forces all its
-    /// transfers from an account, or none, and no hold.
+    /// Whether it passes even if its sources lack the money or are frozen. Needs the permission `force`. A payment
+    /// forces all its transfers from an account, or none, and no hold.
     pub force: bool,
 }
 
@@ -267,7 +277,15 @@ impl Leg {
         Ok(Leg { amount: Quantity::Exactly(amount.parse()?), ..Leg::sweep(ledger, from, to)? })
     }
 
-    /// A transfer of everything that `from` has available: see [`Quantity::Sweep`].
+    /// A transfer of what `from` has available, but at most `limit`.
+    ///
+    /// # Errors
+    /// The expected form of a malformed argument.
+    pub fn up_to(ledger: &str, from: &str, to: &str, limit: &str) -> Result<Leg, String> {
+        Ok(Leg { amount: Quantity::UpTo(limit.parse()?), ..Leg::sweep(ledger, from, to)? })
+    }
+
+    /// A transfer of everything that `from` has available.
     ///
     /// # Errors
     /// The expected form of a malformed argument.
@@ -275,14 +293,28 @@ impl Leg {
         let ledger = ledger.parse()?;
         let from = from.parse()?;
         let to = to.parse()?;
-        Ok(Leg { ledger, from, to, amount: Quantity::Sweep, code: 1, force: false })
+        Ok(Leg { ledger, from, fallbacks: Vec::new(), to, amount: Quantity::Sweep, code: 1, force: false })
+    }
+
+    /// The same transfer with one more source: `Leg::parse("EUR", "promo", "shop", "20.00")?.then_from("cash")`.
+    ///
+    /// # Errors
+    /// The expected form of a malformed account.
+    pub fn then_from(mut self, source: &str) -> Result<Leg, String> {
+        self.fallbacks.push(source.parse()?);
+        Ok(self)
+    }
+
+    /// The accounts to debit, in order.
+    pub fn sources(&self) -> impl Iterator<Item = &AccountRef> {
+        std::iter::once(&self.from).chain(&self.fallbacks)
     }
 }
 
 /// How much a capture or a reversal takes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Amounts {
-    /// One amount for each transfer of the earlier payment, in its order. Zero skips a transfer.
+    /// One amount for each transfer in the earlier payment's receipt, in its order. Zero skips a transfer.
     Each(Vec<Amount>),
     /// Everything that is held, or not yet reversed.
     Full,
@@ -448,6 +480,11 @@ impl Payment {
     /// An ordinary payment with these transfers.
     pub fn of(transfers: impl IntoIterator<Item = Leg>) -> Payment {
         Payment { transfers: transfers.into_iter().collect(), ..Payment::default() }
+    }
+
+    /// The number of transfers that its own have in the receipt.
+    pub(crate) fn source_count(&self) -> usize {
+        self.transfers.iter().map(|leg| 1 + leg.fallbacks.len()).sum()
     }
 
     /// Whether it forces any transfer.

@@ -2,7 +2,7 @@
 //!
 //! The engine keeps a *record* of every named transaction. A payment adds a [`Note`] to it, which lists its transfers
 //! as *steps*. A payment is *doomed* if the client found it impossible, and sent it without operations only to have the
-//! rejection recorded. A *sweep* is a transfer of an account's whole available balance.
+//! rejection recorded.
 //!
 //! The engine reports the cause of a rejection in terms of the transaction. A receipt translates that into a
 //! [`Culprit`], which points into the caller's request.
@@ -127,6 +127,7 @@ impl VerifiedRecord {
     }
 
     /// The index of a sweep's step, if the payment was rejected because the balance fell after the client had read it.
+    /// Only the records of version 0.4.0 and earlier have such a rejection.
     fn failed_sweep(&self) -> Option<usize> {
         let Decision {
             outcome: Outcome::Rejected(Reason::Condition),
@@ -236,15 +237,15 @@ impl VerifiedRecord {
         let line = |effect, ledger, (payer, from, to): (AccountId, _, _), amount, code| {
             let ledger = ledgers.by_number(ledger);
             let forced = effect != Effect::Released && forced.contains(&payer);
-            Line { amount: ledger.amount(amount), ledger, from, to, code, effect, forced }
+            Line { amount: ledger.amount(amount), ledger, from, to, code, effect, forced, fallback: false }
         };
         if let Some(note) = &self.note {
             let names = |step: &NoteStep| (step.from.id, step.from.name.clone(), step.to.name.clone());
-            return note
-                .steps
-                .iter()
-                .map(|step| line(step.effect, step.ledger, names(step), step.amount, step.code))
-                .collect();
+            let step_line = |step: &NoteStep| Line {
+                fallback: step.source > 0,
+                ..line(step.effect, step.ledger, names(step), step.amount, step.code)
+            };
+            return note.steps.iter().map(step_line).collect();
         }
         // Without a valid note, the lines come from the operations themselves.
         let name_of = self.names();
@@ -337,13 +338,13 @@ impl VerifiedRecord {
         let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else {
             return without_field;
         };
-        let field = match index.checked_sub(note.steps.len() - note.own_steps().len()) {
+        let field = match note.transfer_of(index) {
             Some(own) => pointer("transfers", own),
             None => pointer("amounts", index).filter(|_| step.effect != Effect::Released),
         };
-        // The engine names no account for a failed sweep, so the culprit is its paying account.
-        let is_sweep = failed_sweep.is_some() || (note.is_doomed && !step.is_derived());
-        let party = [&step.from, &step.to].into_iter().find(|party| is_sweep || Some(party.id) == account);
+        // The engine names no account for a source that the client has found unusable, or for a failed sweep.
+        let blames_source = failed_sweep.is_some() || (note.is_doomed && !step.is_derived());
+        let party = [&step.from, &step.to].into_iter().find(|party| blames_source || Some(party.id) == account);
         Culprit { field, transfer: Some(index), account: party.map(|party| party.name.clone()) }
     }
 }

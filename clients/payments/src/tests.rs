@@ -12,6 +12,7 @@ mod lists;
 mod local_reads;
 mod machines;
 mod periods;
+mod sources;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -40,14 +41,19 @@ fn ledgers(names: &[&str]) -> Ledgers {
     Ledgers(all.map(|(name, number, scale)| Ledger { name: Some(parse(name)), number, scale }).collect())
 }
 
-/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep`.
+/// Transfers in EUR, such as `alice bob 20.00, alice fees sweep, promo+cash shop ..5.00`. The last one has two
+/// sources, and takes up to 5.00.
 fn legs(text: &str) -> Vec<Leg> {
     let leg = |text: &str| {
         let words: Vec<_> = text.split(' ').collect();
-        match words[2] {
-            "sweep" => Leg::sweep("EUR", words[0], words[1]).unwrap(),
-            amount => Leg::parse("EUR", words[0], words[1], amount).unwrap(),
-        }
+        let mut sources = words[0].split('+');
+        let from = sources.next().unwrap();
+        let leg = match (words[2], words[2].strip_prefix("..")) {
+            ("sweep", _) => Leg::sweep("EUR", from, words[1]),
+            (_, Some(limit)) => Leg::up_to("EUR", from, words[1], limit),
+            (amount, None) => Leg::parse("EUR", from, words[1], amount),
+        };
+        sources.try_fold(leg.unwrap(), Leg::then_from).unwrap()
     };
     text.split(", ").map(leg).collect()
 }
@@ -134,6 +140,26 @@ fn shown(stored: VerifiedRecord) -> String {
 fn account(name: &str, rule: Rule, balance: u128, held: u128) -> Option<model::Account> {
     let new = Create { rule, ..Create::new(parse("EUR"), parse(name)) }.in_ledger(978);
     Some(model::Account { credits_posted: balance, debits_pending: held, ..new.into() })
+}
+
+fn by_id(accounts: impl IntoIterator<Item = Option<model::Account>>) -> BTreeMap<AccountId, model::Account> {
+    accounts.into_iter().flatten().map(|account| (account.id, account)).collect()
+}
+
+/// A sweep as old backups have it. Its guard is missing, or in version 0.4.0 an ordinary condition: the note has the
+/// index of a condition for the first step, and those for the steps before the sweep always hold.
+fn old_sweep(mut transaction: Transaction, has_condition: bool) -> Transaction {
+    let Some(Condition::AvailableAtLeast(guard)) = transaction.conditions.pop() else { panic!("it has one guard") };
+    let naming = transaction.naming.as_mut().unwrap();
+    naming.guards = 0;
+    if has_condition {
+        let note = Note { culprit: Some(transaction.conditions.len() as u32), ..from_slice(&naming.note).unwrap() };
+        let least = model::BalanceCondition { balance: model::Balance::of(0, u128::MAX), ..guard };
+        transaction.conditions.extend(vec![Condition::AvailableAtLeast(least); note.steps.len() - 1]);
+        transaction.conditions.push(Condition::AvailableAtLeast(guard));
+        naming.note = to_vec(&note).into();
+    }
+    transaction
 }
 
 /// Adds the transfers of an earlier reversal to the inputs of a new one. Each occupies a slot: one of the sequence of
@@ -342,14 +368,14 @@ fn no_damaged_note_panics() {
 #[test]
 fn a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
     let plan = plan("a", &pay("bob fees 1.00, bob bank sweep, alice bob 5.00"), None);
-    let sweep = |account| stored(&sent(&plan, |inputs| inputs.swept = vec![account]));
+    let sweep = |account| stored(&sent(&plan, |inputs| inputs.sources = by_id([account])));
     let swept =
         |balance, held| receipt(sweep(account("bob", Rule::NoOverdraft, balance, held))).transfers[1].amount.digits();
     // 7400 is the balance of 10,000, less 2500 held and the fee of 100.
     assert_eq!([swept(10_000, 2500), swept(100, 0), swept(50, 0)], [7400, 0, 0]);
     assert!(plan.is_answered_by(&sweep(account("bob", Rule::NoOverdraft, 10_000, 0))));
     assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
-    let overdraft = PlanInputs { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.initial_inputs() };
+    let overdraft = PlanInputs { sources: by_id([account("bob", Rule::None, 10_000, 0)]), ..plan.initial_inputs() };
     assert_eq!(refusal(plan.transaction(&overdraft)), "invalid_amount /transfers/1/amount");
     assert_eq!(refusal(try_plan("a", &pay("bob a sweep, bob b sweep"), None)), "invalid_amount /transfers/1/amount");
 }
@@ -562,15 +588,25 @@ fn the_vectors_are_current() {
         ),
         ("seizure", "the transfers of sweep, forced and with guards", forced("bob fees 1.00, bob bank sweep")),
         ("proven", "the transfer of rest, with the proof that it is a refund", reverse("plain", "")),
+        (
+            "guarded",
+            "the transfers of sweep, with a guard that leaves the name free",
+            pay("bob fees 1.00, bob bank sweep"),
+        ),
+        ("sources", "promo, which has 3.00, and then bob pay shop 20.00", pay("promo+bob shop 20.00")),
+        ("limited", "promo pays shop up to 20.00", pay("promo shop ..20.00")),
     ] {
         let plan = plan(name, &payment, payment.action.of().map(|of| &records[of.as_str()]));
         let mut transaction = sent(&plan, |inputs| {
-            inputs.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
-            inputs.guards_sweeps = name == "seizure";
+            inputs.sources =
+                by_id([account("bob", Rule::NoOverdraft, 10_000, 2500), account("promo", Rule::NoOverdraft, 300, 0)]);
             if let (Some(partial_reversal), Some(_)) = (&earlier, payment.action.of()) {
                 see(inputs, partial_reversal);
             }
         });
+        if ["sweep", "seizure"].contains(&name) {
+            transaction = old_sweep(transaction, name == "seizure");
+        }
         // The reversals in old backups have no proofs, and their other bytes must stay the same.
         if name != "proven" {
             transaction.naming.as_mut().unwrap().refund = None;

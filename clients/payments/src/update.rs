@@ -92,8 +92,8 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
 /// Marks the paying accounts of forced transfers. Forcing exempts the whole account from its limits, so the payment
 /// must have no unforced transfer from it. A capture is allowed, because its money was reserved before.
 fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Result<(), Error> {
-    // The steps of a capture or a reversal come first, then one for each of the payment's transfers.
-    let (action_steps, transfer_steps) = steps.split_at(steps.len() - payment.transfers.len());
+    // The steps of a capture or a reversal come first, then one for each source of the payment's transfers.
+    let (action_steps, transfer_steps) = steps.split_at(steps.len() - payment.source_count());
     // The amounts of a full reversal are not known yet.
     let is_full_reversal = matches!(payment.action, Action::Reverse { amounts: Amounts::Full, .. });
     let mut is_forced_by_payer = BTreeMap::new();
@@ -106,9 +106,11 @@ fn force(payment: &Payment, steps: &[NoteStep], updates: &mut Vec<Update>) -> Re
             is_forced_by_payer.insert(step.from.id, payment.force);
         }
     }
-    for (index, (leg, step)) in payment.transfers.iter().zip(transfer_steps).enumerate() {
+    let legs = payment.transfers.iter().enumerate().flat_map(|(index, leg)| leg.sources().map(move |_| (index, leg)));
+    for ((index, leg), step) in legs.zip(transfer_steps) {
         if *is_forced_by_payer.entry(step.from.id).or_insert(leg.force) != leg.force {
-            let detail = format!("force all transfers from {} or none, including captured and reversed ones", leg.from);
+            let detail =
+                format!("force all transfers from {} or none, including captured and reversed ones", step.from.name);
             return Err(invalid(format_args!("/transfers/{index}/force"), detail));
         }
         if leg.force {

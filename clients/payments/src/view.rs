@@ -241,7 +241,7 @@ pub struct Line {
     pub from: AccountRef,
     /// The credit account.
     pub to: AccountRef,
-    /// The amount, also for a sweep.
+    /// The amount. For a transfer with several sources or without an exact amount, it is what this source gave.
     pub amount: Amount,
     /// Your own transfer type.
     pub code: u16,
@@ -249,6 +249,9 @@ pub struct Line {
     pub effect: Effect,
     /// Whether the transaction forces the debits of `from`.
     pub forced: bool,
+    /// Whether `from` is one of the [fallbacks](crate::Leg::fallbacks) of the request's transfer that began in an
+    /// earlier line.
+    pub fallback: bool,
 }
 
 /// The cause of a rejection, as far as it is known.
@@ -276,7 +279,7 @@ pub struct Receipt {
     /// replay.
     pub replayed: bool,
     pub kind: ReceiptKind,
-    /// The transfers that it captures, releases or reverses, then its own.
+    /// The transfers that it captures, releases or reverses, then its own: one for each source.
     pub transfers: Vec<Line>,
     /// The accounts in its `create`. Their ledger is given by name if it has one.
     pub created: Vec<Create>,

@@ -121,12 +121,17 @@ async fn call(books: &Books, line: &Value) -> Result<Value, Error> {
         _ => return statement(books, &ledger(line), name.as_str()).await,
     };
     let leg = |transfer: &Value| {
-        let [ledger, from, to] = ["ledger", "from", "to"].map(|member| text(&transfer[member]));
+        let [ledger, to] = ["ledger", "to"].map(|member| text(&transfer[member]));
+        let sources = transfer["from"].as_array().map_or(std::slice::from_ref(&transfer["from"]), Vec::as_slice);
+        let from = text(&sources[0]);
         let leg = if transfer["sweep"] == true {
             Leg::sweep(ledger, from, to)
+        } else if let Some(limit) = transfer["up_to"].as_str() {
+            Leg::up_to(ledger, from, to, limit)
         } else {
             Leg::parse(ledger, from, to, text(&transfer["amount"]))
         };
+        let leg = sources[1..].iter().map(text).try_fold(leg?, Leg::then_from);
         leg.map(|leg| Leg { force: transfer["force"] == true, ..leg })
     };
     let update = |change: &Value| AccountUpdate {

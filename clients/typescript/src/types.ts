@@ -124,7 +124,10 @@ export interface ActivityPeriod {
 
 /** A capture or a reversal, with either `amounts` or `full`. The other members commit together with it. */
 export interface AmountsRequest {
-  /** One amount for each held transfer to capture, or for each posted transfer to reverse. */
+  /**
+   * One amount for each held transfer to capture, or for each posted transfer to reverse. Each source of a transfer
+   * counts as one, as in the response.
+   */
   amounts?: string[];
   /** Conditions that must all hold before the transaction. */
   conditions?: Condition[];
@@ -939,7 +942,7 @@ export interface NewHold {
   seconds?: number;
 }
 
-/** A transfer between two accounts of a ledger, with either `amount` or `sweep`. */
+/** A transfer within a ledger, with one of `amount`, `up_to` and `sweep`. */
 export interface NewTransfer {
   /** An amount that is not negative. */
   amount?: string;
@@ -950,17 +953,20 @@ export interface NewTransfer {
    * its transfers from an account, or none, and no hold.
    */
   force?: boolean;
-  /** The account to debit. */
-  from: string;
+  /**
+   * The account to debit, or a list of sources. Each in turn gives its available amount, less the transaction's
+   * other transfers from it, and needs the rule `no_overdraft`. But the last source of an `amount` pays the rest
+   * like any other payer. The response has one transfer for each source, even if that gave nothing.
+   */
+  from: string | string[];
   /** The name of a ledger. It is not all digits. */
   ledger: string;
-  /**
-   * `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
-   * have the rule `no_overdraft`.
-   */
+  /** `true` pays everything that `from` has available. */
   sweep?: boolean;
   /** The account to credit. */
   to: string;
+  /** Pays what `from` has available, but at most this. Less is no error, and neither is zero. */
+  up_to?: string;
 }
 
 /** The final outcome of a transaction. */
@@ -1271,6 +1277,8 @@ export interface Transfer {
   /** Your own transfer type. */
   code: number;
   effect: Effect;
+  /** `true` if `from` is a later source of the request's transfer that began in an earlier item. */
+  fallback?: boolean;
   /** `true` if the transaction forces the debits of `from`. */
   forced?: boolean;
   /** The debit account. In a reversal, it is the account that pays back. */

@@ -1,5 +1,6 @@
 //! Generates `openapi.json` from the handlers and their types. Nodes serve the file, so they need none of this code.
 
+use drachma_client::books::LEGS_LIMIT;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
@@ -74,6 +75,16 @@ fn document() -> Value {
     let scalars: Map<_, _> = schemas.clone().into_iter().filter(|(_, schema)| is_scalar(schema)).collect();
     schemas.retain(|_, schema| !is_scalar(schema));
     simplify(&mut document, &scalars, false);
+
+    // One account, or several. OpenAPI Generator turns `oneOf` into Java that does not compile, and drops the array
+    // from a list of types. It ignores `if`, and so accepts any value.
+    let from = &mut document["components"]["schemas"]["NewTransfer"]["properties"]["from"];
+    let account = json!({"type": "string", "pattern": from["pattern"], "maxLength": from["maxLength"]});
+    let several = json!({"type": "array", "items": account, "minItems": 1, "maxItems": LEGS_LIMIT});
+    *from = json!({
+        "description": from["description"], "example": from["example"],
+        "if": {"type": "array"}, "then": several, "else": account,
+    });
     document
 }
 

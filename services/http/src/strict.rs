@@ -36,7 +36,7 @@ pub fn body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
         return Err(if pointer.is_empty() { problem } else { problem.at(&pointer) });
     }
     let has_amount_name =
-        ["/amount", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end));
+        ["/amount", "/up_to", "/at_least", "/at_most", "/overdraft_limit"].iter().any(|end| pointer.ends_with(end));
     let is_amount = (has_amount_name && !pointer.contains("/metadata/")) || pointer.starts_with("/amounts/");
     let text = error.to_string();
     // An unknown member is not an invalid amount, even if it has the name of one.

@@ -226,7 +226,7 @@ async fn sample_payments(context: &Context, files: &TransactionFiles) -> Result<
         for transfer in &row.payment.transfers {
             let ledger = context.books.ledger(&transfer.ledger, Some(context.timeout)).await;
             let ledger = ledger.map_err(|error| row.position.locate(error))?;
-            accounts.extend([transfer.from.id(ledger.number), transfer.to.id(ledger.number)]);
+            accounts.extend(transfer.sources().chain([&transfer.to]).map(|account| account.id(ledger.number)));
         }
         sample.push(accounts);
     }

@@ -125,6 +125,10 @@ impl<'a> Comparison<'a> {
             return;
         }
         let Some(pair @ [old, new]) = self.resolve_pair(pair, place) else { return };
+        // A request may now have an array in place of a string, which is then still checked by `else`.
+        if direction == Direction::Request && old["type"] == "string" && new["if"] == json!({"type": "array"}) {
+            return self.schema([old, &new["else"]], direction, place);
+        }
         for name in names(&old["properties"]) {
             self.schema(member(member(pair, "properties"), name), direction, &format!("{place}.{name}"));
         }
@@ -258,6 +262,7 @@ fn each_kind_of_break_is_found() {
         ("IN/additionalProperties", json!(false), "`additionalProperties`"),
         ("IN/properties/to/type", json!("integer"), ".to: `type`"),
         ("IN/properties/to/pattern", json!("^b"), ".to: `pattern`"),
+        ("IN/properties/to", json!({"if": {"type": "array"}, "else": {"pattern": "^b"}}), ".to: `pattern`"),
         ("IN/properties/to/maxLength", json!(5), ".to: `maxLength`"),
         ("IN/properties/to/enum", json!(["a"]), ".to: `enum`"),
         ("IN/properties/rules/items/enum", json!(["none"]), ".rules[]: `enum`"),
@@ -288,6 +293,7 @@ fn additions_are_no_breaks() {
         ("IN/required", json!(null)),
         ("IN/properties/note", json!({"type": "string"})),
         ("IN/properties/to/pattern", json!(null)),
+        ("IN/properties/to", json!({"if": {"type": "array"}, "else": {"type": "string", "pattern": "^a"}})),
         ("IN/properties/rules/items/enum", json!(["none", "zero", "limit"])),
         ("PAY/responses/409", json!({})),
         ("OUT/required", json!(["id", "state"])),

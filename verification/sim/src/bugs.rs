@@ -331,6 +331,8 @@ bugs! {
     SweepReplayConflicts = "sweep-replay-conflicts", Safety:
         "A repeated sweep that finds another amount takes its own record for a conflict.";
     SweepIgnoresHolds = "sweep-ignores-holds", Safety: "A sweep asks for the whole balance, including what is held.";
+    LostRaceRecorded = "lost-race-recorded", Safety: "A failed guard becomes the outcome of a name.";
+    SourceSkipped = "source-skipped", Safety: "A later source pays, although an earlier one has been refilled.";
     CaptureLeavesRest = "capture-leaves-rest", Safety: "A capture of zero leaves its transfer of the hold open.";
     HoldReversed = "hold-reversed", Safety: "A hold can be reversed like a payment.";
     // Accounts that change, and closed periods.

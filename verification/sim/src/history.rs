@@ -361,8 +361,8 @@ pub struct CallRecord {
     pub request: ShopRequest,
     /// When it began, in microseconds.
     pub invoked: u64,
-    /// The accounts that it has read for a sweep.
-    pub read: Vec<Account>,
+    /// The sources that it has found, for each time that it has read them.
+    pub read: Vec<Vec<Account>>,
     /// Whether a node has hidden a record from it.
     pub is_hidden: bool,
     /// Whether a response said that an account is missing.

@@ -333,6 +333,8 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::BatchedVotesAtFirst | Bug::BatchedVotesAllYes | Bug::BatchedCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
         Bug::SweepIgnoresHolds | Bug::ChargebackUncapped => "payments=100000,operations=5,safety=10s",
+        // A source must change between a payment's read and its transaction.
+        Bug::LostRaceRecorded | Bug::SourceSkipped => "payments=100000,operations=5,rights=0,safety=10s",
         // With changing rights, a record may rightly look absent.
         Bug::LocalReadRefuses => "payments=100000,operations=5,rights=0,safety=5s",
         Bug::FloorUnchecked => "names=50,rights=300000",

@@ -2,7 +2,6 @@
 
 use drachma_protocol::model::{Freeze, Update};
 
-use super::machines::{balance, euros, payer, sending};
 use super::*;
 
 fn update(name: &str) -> AccountUpdate {
@@ -105,32 +104,6 @@ fn a_rejection_points_at_the_update_or_the_frozen_debit() {
     ] {
         assert_eq!(shown(decided(&transaction, Outcome::Rejected(reason), Some(blame))), expected);
     }
-}
-
-#[test]
-fn a_sweep_is_rejected_if_the_funds_it_read_are_gone() {
-    let conditions = vec![Check::Committed(parse("kyc"))];
-    let payment = Payment { conditions, ..pay("alice fees 1.00, bob fees 1.00, bob bank sweep") };
-    let sweep = |cents| sending(&payer("s", payment.clone(), [euros(), balance(cents, Rule::NoOverdraft)]));
-    assert_eq!(sweep(100).conditions.len(), 1, "a sweep of zero takes nothing");
-
-    // Condition 3 guards the sweep: it fails if less is available than was read, even with an overdraft limit.
-    let transaction = sweep(500);
-    let failing = |cents, held| {
-        let mut account = account("bob", Rule::NoOverdraft, cents, held).unwrap();
-        account.controls.overdraft_limit = 10_000;
-        transaction.conditions.iter().position(|condition| !condition.holds_for(&account))
-    };
-    assert_eq!([failing(500, 0), failing(499, 0), failing(500, 1), failing(0, 900)], [None, Some(3), Some(3), Some(3)]);
-    let rejected =
-        |index| decided(&transaction, Outcome::Rejected(Reason::Condition), Some(RejectionCause::Condition(index)));
-    assert_eq!(shown(rejected(3)), "exceeds_credits /transfers/2 bob");
-    assert_eq!(shown(rejected(0)), "condition /conditions/0");
-
-    // A record from an old backup may lack the guard. It still counts as the same payment.
-    let plan = plan("s", &payment, None);
-    let old = sent(&plan, |inputs| inputs.swept = vec![account("bob", Rule::NoOverdraft, 500, 0)]);
-    assert!(old != transaction && plan.is_answered_by(&stored(&old)) && plan.is_answered_by(&rejected(3)));
 }
 
 #[test]

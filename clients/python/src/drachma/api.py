@@ -396,10 +396,11 @@ NewTransfer = TypedDict("NewTransfer", {
     "amount": "NotRequired[str]",
     "code": "NotRequired[int]",
     "force": "NotRequired[bool]",
-    "from": "str",
+    "from": "str | list[str]",
     "ledger": "str",
     "sweep": "NotRequired[bool]",
     "to": "str",
+    "up_to": "NotRequired[str]",
 })
 
 
@@ -563,6 +564,7 @@ Transfer = TypedDict("Transfer", {
     "captured": "NotRequired[str]",
     "code": "int",
     "effect": "Effect",
+    "fallback": "NotRequired[bool]",
     "forced": "NotRequired[bool]",
     "from": "str",
     "ledger": "str",

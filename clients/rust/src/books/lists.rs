@@ -362,7 +362,16 @@ impl Books {
             let code = hold.transfer.code;
             let from = from.clone();
             let to = to.clone();
-            let transfer = Line { ledger: ledger.clone(), from, to, amount, code, effect: Effect::Held, forced: false };
+            let transfer = Line {
+                ledger: ledger.clone(),
+                from,
+                to,
+                amount,
+                code,
+                effect: Effect::Held,
+                forced: false,
+                fallback: false,
+            };
             let title = titles.get(&hold.begun_by);
             // Only the debit account's group knows the date by its own clock.
             let expires_at = hold.expires_at.or(hold.timeout.map(|timeout| hold.made_at + timeout));

@@ -64,7 +64,16 @@ fn lines_of(action: &Action, books: &Books, ledgers: &BTreeMap<u32, Ledger>) -> 
             ledgers.get(&transfer.ledger).cloned().unwrap_or(Ledger { name: None, number: transfer.ledger, scale: 0 });
         let from = AccountRef::Raw(transfer.debit);
         let to = AccountRef::Raw(transfer.credit);
-        Line { amount: ledger.amount(transfer.amount), ledger, from, to, code: transfer.code, effect, forced: false }
+        Line {
+            amount: ledger.amount(transfer.amount),
+            ledger,
+            from,
+            to,
+            code: transfer.code,
+            effect,
+            forced: false,
+            fallback: false,
+        }
     };
     let of_operation = |operation: &Operation| match operation {
         Operation::Transfer(transfer) => Some(line(transfer, Effect::Posted)),

@@ -9,7 +9,8 @@ use drachma_client::books::{
 };
 use drachma_client::{Add, Key, KeyCondition, Put, Scan, Value};
 use drachma_formats::bytes::{from_hex, key_of, value_of};
-use serde::de::{Error, MapAccess, Visitor};
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{Error, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::text::{AccountName, Amount, DateOrTime, LedgerName, Quantity, Reference, TimeZone, TransactionId};
@@ -96,7 +97,8 @@ payment_request! {
 payment_request! {
     /// A capture or a reversal, with either `amounts` or `full`. The other members commit together with it.
     AmountsRequest {
-        /// One amount for each held transfer to capture, or for each posted transfer to reverse.
+        /// One amount for each held transfer to capture, or for each posted transfer to reverse. Each source of a
+        /// transfer counts as one, as in the response.
         #[serde(default, deserialize_with = "amounts")]
         #[cfg_attr(test, schema(max_items = 1000))]
         amounts: Option<Vec<Amount>>,
@@ -200,19 +202,57 @@ pub struct BatchRequest {
     pub transactions: Vec<BatchItem>,
 }
 
-/// A transfer between two accounts of a ledger, with either `amount` or `sweep`.
+/// The accounts that a transfer debits.
+struct Sources {
+    first: books::AccountRef,
+    fallbacks: Vec<books::AccountRef>,
+}
+
+impl<'de> Deserialize<'de> for Sources {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sources, D::Error> {
+        struct OneOrSeveral;
+
+        impl<'de> Visitor<'de> for OneOrSeveral {
+            type Value = Sources;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("the name of an account, as a string, or an array of such names")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<Sources, E> {
+                let AccountName(first) = AccountName::deserialize(text.into_deserializer())?;
+                Ok(Sources { first, fallbacks: Vec::new() })
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Sources, A::Error> {
+                let names = at_most::<_, AccountName, LEGS_LIMIT>(SeqAccessDeserializer::new(items))?;
+                let mut accounts = names.into_iter().map(|name| name.0);
+                let first = accounts.next().ok_or_else(|| Error::custom("expected at least one account"))?;
+                Ok(Sources { first, fallbacks: accounts.collect() })
+            }
+        }
+
+        deserializer.deserialize_any(OneOrSeveral)
+    }
+}
+
+/// A transfer within a ledger, with one of `amount`, `up_to` and `sweep`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct NewTransfer {
     ledger: LedgerName,
-    /// The account to debit.
-    from: AccountName,
+    /// The account to debit, or a list of sources. Each in turn gives its available amount, less the transaction's other
+    /// transfers from it, and needs the rule `no_overdraft`. But the last source of an `amount` pays the rest like any
+    /// other payer. The response has one transfer for each source, even if that gave nothing.
+    #[cfg_attr(test, schema(value_type = AccountName))]
+    from: Sources,
     /// The account to credit.
     to: AccountName,
     amount: Option<Quantity>,
-    /// `true` pays the available amount of `from`, less the transaction's other transfers from it. The account must
-    /// have the rule `no_overdraft`.
+    /// Pays what `from` has available, but at most this. Less is no error, and neither is zero.
+    up_to: Option<Quantity>,
+    /// `true` pays everything that `from` has available.
     sweep: Option<bool>,
     /// Your own transfer type; 1 by default.
     #[cfg_attr(test, schema(maximum = 65535))]
@@ -224,15 +264,17 @@ struct NewTransfer {
 
 impl NewTransfer {
     fn leg(self) -> Result<Leg, String> {
-        let NewTransfer { ledger, from, to, amount, sweep, code, force } = self;
-        let amount = match (amount, sweep) {
-            (Some(Quantity(amount)), None | Some(false)) => books::Quantity::Exactly(amount),
-            (None, Some(true)) => books::Quantity::Sweep,
-            _ => return Err("a transfer has either an `amount`, or `\"sweep\": true`".to_owned()),
+        let NewTransfer { ledger, from, to, amount, up_to, sweep, code, force } = self;
+        let amount = match (amount, up_to, sweep) {
+            (Some(Quantity(amount)), None, None | Some(false)) => books::Quantity::Exactly(amount),
+            (None, Some(Quantity(limit)), None | Some(false)) => books::Quantity::UpTo(limit),
+            (None, None, Some(true)) => books::Quantity::Sweep,
+            _ => return Err("a transfer has one of `amount`, `up_to` and `\"sweep\": true`".to_owned()),
         };
         Ok(Leg {
             ledger: ledger.0.into(),
-            from: from.0,
+            from: from.first,
+            fallbacks: from.fallbacks,
             to: to.0,
             amount,
             code: code.unwrap_or(1),

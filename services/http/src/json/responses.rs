@@ -246,6 +246,9 @@ pub struct Transfer {
     /// `true` if the transaction forces the debits of `from`.
     #[serde(skip_serializing_if = "Option::is_none")]
     forced: Option<bool>,
+    /// `true` if `from` is a later source of the request's transfer that began in an earlier item.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fallback: Option<bool>,
     /// *Current,* if it was held: how much of it was captured.
     #[serde(skip_serializing_if = "Option::is_none")]
     captured: Option<Amount>,
@@ -255,7 +258,7 @@ pub struct Transfer {
 }
 
 impl From<Line> for Transfer {
-    fn from(Line { ledger, from, to, amount, code, effect, forced }: Line) -> Transfer {
+    fn from(Line { ledger, from, to, amount, code, effect, forced, fallback }: Line) -> Transfer {
         let effect = match effect {
             books::Effect::Posted => Effect::Posted,
             books::Effect::Held => Effect::Held,
@@ -267,7 +270,19 @@ impl From<Line> for Transfer {
         let to = AccountName(to);
         let amount = Amount(amount);
         let forced = forced.then_some(true);
-        Transfer { ledger: ledger.into(), from, to, amount, code, effect, forced, captured: None, reversed: None }
+        let fallback = fallback.then_some(true);
+        Transfer {
+            ledger: ledger.into(),
+            from,
+            to,
+            amount,
+            code,
+            effect,
+            forced,
+            fallback,
+            captured: None,
+            reversed: None,
+        }
     }
 }
 

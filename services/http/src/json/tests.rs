@@ -43,6 +43,29 @@ fn an_amount_is_a_decimal_string() {
 }
 
 #[test]
+fn a_transfer_has_one_source_or_several_and_may_accept_less() {
+    let transfer = |members: &str| payment(&format!(r#"{{"transfers":[{{"ledger":"EUR","to":"b",{members}}}]}}"#));
+    let leg = |members| transfer(members).ok().unwrap().transfers.remove(0);
+    assert_eq!(leg(r#""from":["a"],"amount":"1""#), leg(r#""from":"a","amount":"1""#));
+    let expected = drachma_client::books::Leg::up_to("EUR", "a", "b", "1").and_then(|leg| leg.then_from("~7"));
+    assert_eq!(Ok(leg(r#""from":["a","~7"],"up_to":"1""#)), expected);
+    let too_many = format!(r#""from":{:?},"amount":"1""#, ["a"; 101]);
+    for (members, expected) in [
+        (r#""from":[],"amount":"1""#, "invalid_request #/transfers/0/from"),
+        (r#""from":null,"amount":"1""#, "invalid_request #/transfers/0/from"),
+        (r#""from":"a,b","amount":"1""#, "invalid_request #/transfers/0/from"),
+        (r#""from":["a",["b"]],"amount":"1""#, "invalid_request #/transfers/0/from/1"),
+        (&too_many, "invalid_request #/transfers/0/from"),
+        (r#""from":"a","up_to":1"#, "invalid_amount #/transfers/0/up_to"),
+        (r#""from":"a","up_to":"-1""#, "invalid_amount #/transfers/0/up_to"),
+        (r#""from":"a","up_to":"1","amount":"1""#, "invalid_request #/transfers/0"),
+        (r#""from":"a","up_to":"1","sweep":true"#, "invalid_request #/transfers/0"),
+    ] {
+        assert_eq!(fault(transfer(members)), expected, "{members}");
+    }
+}
+
+#[test]
 fn malformed_and_ambiguous_bodies_are_refused() {
     for (body, expected) in [
         ("{", "malformed_json"),

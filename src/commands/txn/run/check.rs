@@ -180,7 +180,7 @@ impl<'a> AccountCheck<'a> {
         }
         for transfer in &row.payment.transfers {
             let ledger = context.books.ledger(&transfer.ledger, Some(context.timeout)).await?;
-            for account in [&transfer.from, &transfer.to] {
+            for account in transfer.sources().chain([&transfer.to]) {
                 if !self.seen.insert(account.id(ledger.number)) {
                     continue;
                 }

@@ -120,7 +120,9 @@ impl NameHistory {
         // commit, but a later attempt may record a rejection that is found before the conflict.
         let has_own_ids =
             |index: usize| self.contents[index].0.operations.iter().any(|operation| operation.own_id().is_some());
-        let is_exempt = |winner: usize| !self.has_committed() && has_own_ids(winner);
+        // A failed guard is a conflict too, and may hold again for a later copy of the same content.
+        let has_guards = |index: usize| !self.contents[index].0.guards().is_empty();
+        let is_exempt = |winner: usize| has_guards(winner) || (!self.has_committed() && has_own_ids(winner));
         match self.winner.filter(|winner| self.losers.contains(winner) && !is_exempt(*winner)) {
             Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
             None => Ok(()),

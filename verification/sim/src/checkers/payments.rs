@@ -5,7 +5,7 @@
 //! - The ledger has done what the receipts say, and nothing else.
 //! - A hold has one end, which ends all its transfers.
 //! - The reversals of a transfer never exceed it, forced or not, and none is rejected while it fits.
-//! - A sweep takes the amount that was available when the account was read.
+//! - Each source gives what was available when the sources were read, in turn, and a lost race is never recorded.
 //!
 //! The checker uses only requests, results and the ledger's rows. It does not decode the notes that the payments
 //! library stores, so it shares no code with the rules that it checks.
@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use drachma_payments::{
-    AccountRef, AccountUpdate, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Line, Payment,
-    Quantity, Receipt, ReceiptKind,
+    AccountUpdate, Action, Amount, Amounts, Cancellation, Code, Details, Effect, Error, Leg, Line, Payment, Quantity,
+    Receipt, ReceiptKind,
 };
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Account, Outcome, PendingState, PendingTransfer, Reason, Sides, Transfer, TxnName};
 
 use super::{Checker, FinalState, Verdict};
 use crate::history::{CallRecord, History, ShopRequest, ShopResult};
-use crate::shop::CODE;
+use crate::shop::{CODE, LEDGER};
 
 /// Checks the shop's receipts against each other and against the ledger.
 pub struct Payments;
@@ -86,13 +86,14 @@ impl NameHistory<'_> {
         self.receipt.outcome == Outcome::Rejected(reason)
     }
 
-    /// The outcome that the ledger must have. The shop sets no conditions, so one that fails is that of a sweep.
-    fn recorded(&self) -> Outcome {
-        let failed = Outcome::Rejected(Reason::Condition);
-        let sweeps =
-            self.requests().any(|(payment, _)| payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
-        let is_guarded = sweeps && self.outcome == Some(failed) && self.is_rejected(Reason::ExceedsCredits);
-        if is_guarded { failed } else { self.receipt.outcome }
+    /// Whether it was rejected only because a source had changed since it was read. The shop sets no conditions of its
+    /// own, and a source that only gives what it has cannot lack the money.
+    fn has_lost_race(&self) -> bool {
+        let culprit = self.receipt.culprit.account.as_ref();
+        let pays_rest = |leg: &Leg| matches!(leg.amount, Quantity::Exactly(_)) && leg.sources().last() == culprit;
+        let only_gives = |payment: &Payment| !payment.transfers.iter().any(pays_rest);
+        let is_short = self.is_rejected(Reason::ExceedsCredits) && self.owners().any(only_gives);
+        self.receipt.kind == ReceiptKind::Payment && (is_short || self.is_rejected(Reason::Condition))
     }
 
     /// Its transfers with these effects, if it has committed.
@@ -185,7 +186,10 @@ impl<'a> Books<'a> {
 
     /// Checks that the ledger has the receipt's outcome, postings and pending transfers.
     fn check_ledger(&self, name: &NameHistory<'_>) -> Verdict {
-        require(name.outcome == Some(name.recorded()), || format!("the ledger has the outcome {:?}", name.outcome))?;
+        require(!name.has_lost_race(), || "a lost race is recorded".to_owned())?;
+        require(name.outcome == Some(name.receipt.outcome), || {
+            format!("the ledger has the outcome {:?}", name.outcome)
+        })?;
         let held = name.held.iter().map(|row| movement(&row.transfer)).collect();
         let posting = [Effect::Posted, Effect::Captured, Effect::Reversed];
         for (verb, effects, mut found) in
@@ -288,7 +292,7 @@ impl<'a> Books<'a> {
                 (has_rival && name.owners().all(|owner| owner != &**payment), "no other request has the name")
             }
             (_, ShopResult::Settled(cancellation)) => {
-                (*cancellation == Cancellation::from(name.recorded()), "the cancel has found another outcome")
+                (*cancellation == Cancellation::from(name.receipt.outcome), "the cancel has found another outcome")
             }
             (_, ShopResult::Found(details)) => {
                 (self.details_are_correct(name, details, &during, history), "the details are not true")
@@ -334,22 +338,19 @@ impl<'a> Books<'a> {
                 && (line.forced == payment.force || units(line) == 0 || !name.has_committed())
         };
         let own_effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
+        let sources = || payment.transfers.iter().flat_map(|leg| leg.sources().map(move |source| (leg, source)));
         let recorded = |update: &AccountUpdate| AccountUpdate { metadata: BTreeMap::new(), ..update.clone() };
         let mut metadata = original.map(|original| original.receipt.metadata.clone()).unwrap_or_default();
         metadata.extend(payment.metadata.clone());
         (&receipt.kind, receipt.hold, &receipt.metadata) == (&kind, payment.hold, &metadata)
             && derived.iter().zip(earlier).enumerate().all(follows)
             && receipt.updated.iter().cloned().eq(payment.update.iter().map(recorded))
-            && own.len() == payment.transfers.len()
-            && own.iter().zip(&payment.transfers).all(|(line, leg)| {
-                let is_amount = match leg.amount {
-                    Quantity::Exactly(amount) => line.amount == amount,
-                    Quantity::Sweep => swept(name, payment, &leg.from).any(|amount| amount == units(line)),
-                };
-                is_amount
-                    && (line.forced == leg.force || units(line) == 0)
-                    && (line.effect, &line.from, &line.to) == (own_effect, &leg.from, &leg.to)
+            && own.len() == sources().count()
+            && own.iter().zip(sources()).all(|(line, (leg, source))| {
+                (line.forced == leg.force || units(line) == 0)
+                    && (line.effect, &line.from, &line.to) == (own_effect, source, &leg.to)
             })
+            && is_split_of_a_read(name, payment, own)
     }
 
     /// Whether a lookup shows all that was known when it began, and nothing that never happened. Its parts need not be
@@ -404,21 +405,41 @@ fn hides_reversals(history: &History, line: &Line, during: &RangeInclusive<u64>)
     history.bounded_reads.iter().any(|(at, account, ledger)| during.contains(at) && *account == payer && *ledger != own)
 }
 
-/// What a request may take with a sweep: the available amount in any read of its calls, less its other transfers from
-/// the account.
-fn swept<'a>(
-    name: &'a NameHistory<'_>,
-    payment: &'a Payment,
-    from: &AccountRef,
-) -> impl Iterator<Item = u128> + use<'a> {
-    let fixed = |amount| if let Quantity::Exactly(amount) = amount { amount.digits() } else { 0 };
-    let others: u128 = payment.transfers.iter().filter(|leg| leg.from == *from).map(|leg| fixed(leg.amount)).sum();
-    let available =
-        |account: &Account| account.credits_posted.saturating_sub(account.debits_posted + account.debits_pending);
+/// Whether the amounts of a request's own transfers follow from one read of its calls, or need none.
+fn is_split_of_a_read(name: &NameHistory<'_>, payment: &Payment, own: &[Line]) -> bool {
     let calls = || name.requests().filter(|(other, _)| *other == payment).map(|(_, call)| call);
-    let amounts = calls().flat_map(|call| &call.read).map(|account| available(account).saturating_sub(others));
+    let follows = |read: &[Account]| split(payment, read).into_iter().eq(own.iter().map(units));
     // A user that lacked the ledger during its read has found no account. That must end in a rejection, never in a
     // commit of nothing.
     let is_missed = name.is_rejected(Reason::NoSuchAccount) && calls().any(|call| call.misses_account);
-    amounts.chain(is_missed.then_some(0)).collect::<Vec<_>>().into_iter()
+    let needs_no_read = payment.transfers.iter().all(is_fixed);
+    ((needs_no_read || is_missed) && follows(&[])) || calls().flat_map(|call| &call.read).any(|read| follows(read))
+}
+
+fn is_fixed(leg: &Leg) -> bool {
+    matches!(leg.amount, Quantity::Exactly(_)) && leg.fallbacks.is_empty()
+}
+
+/// What each source of each transfer gives if the accounts are like this. The shop lists fixed amounts first and sweeps
+/// last, so each transfer gets what the earlier ones leave.
+fn split(payment: &Payment, read: &[Account]) -> Vec<u128> {
+    let available =
+        |account: &Account| account.credits_posted.saturating_sub(account.debits_posted + account.debits_pending);
+    let mut left: BTreeMap<AccountId, u128> = read.iter().map(|account| (account.id, available(account))).collect();
+    let mut amounts = Vec::new();
+    for leg in &payment.transfers {
+        let mut rest = match leg.amount {
+            Quantity::Exactly(limit) | Quantity::UpTo(limit) => limit.digits(),
+            Quantity::Sweep => u128::MAX,
+        };
+        for (index, source) in leg.sources().enumerate() {
+            let left = left.entry(source.id(LEDGER)).or_default();
+            let pays_rest = matches!(leg.amount, Quantity::Exactly(_)) && index == leg.fallbacks.len();
+            let amount = if pays_rest { rest } else { rest.min(*left) };
+            *left = left.saturating_sub(amount);
+            rest -= amount;
+            amounts.push(amount);
+        }
+    }
+    amounts
 }

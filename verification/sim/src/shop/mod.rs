@@ -44,6 +44,8 @@ pub const COMMITS: &[&str] = &[
     "capture",
     "release",
     "sweep",
+    "split payment",
+    "partial payment",
     "reversal",
     "chargeback",
     "freeze",
@@ -56,7 +58,7 @@ pub const CALL_EVENTS: &[&str] = &[
     "replay",
     "replay after a conflict",
     "name reused",
-    "slot taken",
+    "race lost",
     "name cancelled",
     "reversal too large",
     "hold ended before",
@@ -382,7 +384,7 @@ impl Shop {
             }
             Some(DriverRequest::Pause) => {
                 let at = now + exponential(&mut self.rng, 5_000);
-                self.count("slot taken");
+                self.count("race lost");
                 return self.wake(at, ShopAlarm::Resume(call));
             }
         };
@@ -412,7 +414,7 @@ impl Shop {
         match &answer {
             // A replica that lags may lack an account, and no sweep is planned from it.
             Ok(DriverResponse::Accounts(found)) if !running.reads_locally => {
-                history.calls[call].read.extend(found.iter().flatten());
+                history.calls[call].read.push(found.iter().flatten().copied().collect());
                 history.calls[call].misses_account |= found.contains(&None);
             }
             Ok(DriverResponse::Record(RecordReply::Hidden)) => history.calls[call].is_hidden = true,
@@ -511,15 +513,19 @@ fn answer_of(question: &DriverRequest<'_>, replies: Vec<Reply>) -> DriverRespons
     }
 }
 
-/// Which of [`COMMITS`] a receipt is, if any. Only a call that has asked for a sweep can tell one.
+/// Which of [`COMMITS`] a receipt is, if any. Only the request tells a sweep, a split or a partial payment.
 fn commit_kind(receipt: &Receipt, asked: &ShopRequest) -> Option<&'static str> {
     if let Some(update) = receipt.updated.first().filter(|_| receipt.outcome == Outcome::Committed) {
         let freeze = update.frozen.filter(|frozen| *frozen != Freeze::No).map(|_| "freeze");
         return freeze.or(update.overdraft_limit.map(|_| "limit"));
     }
     let moved = receipt.transfers.iter().rfind(|line| line.amount.digits() > 0)?;
-    let is_sweep =
-        matches!(asked, ShopRequest::Pay(payment) if payment.transfers.iter().any(|leg| leg.amount == Quantity::Sweep));
+    let last = if let ShopRequest::Pay(payment) = asked { payment.transfers.last() } else { None };
+    let is_sweep = last.is_some_and(|leg| leg.amount == Quantity::Sweep);
+    let sources = receipt.transfers.iter().rev().take(last.map_or(0, |leg| leg.sources().count()));
+    let given: Vec<u128> = sources.map(|line| line.amount.digits()).filter(|amount| *amount > 0).collect();
+    let is_partial =
+        last.is_some_and(|leg| matches!(leg.amount, Quantity::UpTo(limit) if limit.digits() > given.iter().sum()));
     let kind = match receipt.kind {
         ReceiptKind::Capture(_) => "capture",
         ReceiptKind::Release(_) => "release",
@@ -527,6 +533,8 @@ fn commit_kind(receipt: &Receipt, asked: &ShopRequest) -> Option<&'static str> {
         ReceiptKind::Reversal(_) => "reversal",
         _ if moved.effect == Effect::Held => "hold",
         _ if moved.forced => "forced posting",
+        _ if given.len() > 1 => "split payment",
+        _ if is_partial => "partial payment",
         _ if is_sweep && receipt.transfers.last() == Some(moved) => "sweep",
         _ => "payment",
     };

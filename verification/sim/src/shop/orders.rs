@@ -54,7 +54,7 @@ fn cents(cents: u64) -> Amount {
 fn leg(from: &str, to: &str, amount: impl Into<Quantity>) -> Leg {
     let from = account(from);
     let to = account(to);
-    Leg { ledger: (&ledger()).into(), from, to, amount: amount.into(), code: CODE, force: false }
+    Leg { ledger: (&ledger()).into(), from, fallbacks: Vec::new(), to, amount: amount.into(), code: CODE, force: false }
 }
 
 #[derive(Clone, Debug)]
@@ -87,11 +87,11 @@ impl Orders {
                 let deposits = WALLETS.map(|wallet| leg(BANK, wallet, cents(between(&mut self.rng, 50, 200))));
                 self.issue(0, Payment { create: creations(), ..Payment::of(deposits) });
             }
-            12..35 => {
+            12..30 => {
                 let payment = self.purchase();
                 self.issue(0, payment);
             }
-            35..62 => {
+            30..54 => {
                 let hold = pick(
                     &mut self.rng,
                     &[Hold::Forever, Hold::Seconds(1), Hold::Seconds((LONGEST_TIMEOUT / SECOND) as u32)],
@@ -99,7 +99,8 @@ impl Orders {
                 let payment = Payment { hold: Some(hold), ..self.purchase() };
                 self.issue(0, payment);
             }
-            62..85 => self.sweep(),
+            54..72 => self.sweep(),
+            72..87 => self.draw_on_sources(),
             _ => self.reuse_old_name(),
         }
         std::mem::take(&mut self.drawn)
@@ -147,14 +148,46 @@ impl Orders {
         for _ in 0..pick(&mut self.rng, &[1, 1, 2]) {
             let fee = self.rng.chance(30).then(|| leg(wallet, FEES, cents(1)));
             self.issue(0, Payment::of(fee.into_iter().chain([leg(wallet, BANK, Quantity::Sweep)])));
-            let (name, payment) = self.issued[self.issued.len() - 1].clone();
-            if self.rng.chance(40) {
-                self.soon(500_000, &name, ShopRequest::Pay(Box::new(payment)));
-            }
+            self.repeat_last();
         }
         let after = exponential(&mut self.rng, 300_000);
         let amount = cents(between(&mut self.rng, 50, 200));
         self.issue(after, Payment::of([leg(BANK, wallet, amount)]));
+    }
+
+    /// Pays from the same sources several times at once, while money arrives in the first.
+    fn draw_on_sources(&mut self) {
+        let [ann, ben, seller] = WALLETS;
+        let lists: [&[&str]; 5] = [&[ann, ben], &[ben, ann], &[ann, ben, BANK], &[ben, BANK], &[ann]];
+        let sources = pick(&mut self.rng, &lists);
+        let fallbacks: Vec<_> = sources[1..].iter().copied().map(account).collect();
+        let from_sources = |to, amount: Quantity| Leg { fallbacks: fallbacks.clone(), ..leg(sources[0], to, amount) };
+        for _ in 0..between(&mut self.rng, 1, 3) {
+            let limit = cents(between(&mut self.rng, 1, 250));
+            let amount = match self.rng.below(10) {
+                _ if sources.contains(&BANK) => Quantity::Exactly(limit),
+                0 => Quantity::Sweep,
+                1..5 => Quantity::UpTo(limit),
+                _ => Quantity::Exactly(limit),
+            };
+            let fee = self.rng.chance(25).then(|| from_sources(FEES, cents(3).into()));
+            let hold = self.rng.chance(25).then_some(Hold::Seconds(1));
+            self.issue(0, Payment { hold, ..Payment::of(fee.into_iter().chain([from_sources(seller, amount)])) });
+            self.repeat_last();
+        }
+        let payer = pick(&mut self.rng, &[BANK, sources[sources.len() - 1]]);
+        let payer = if payer == sources[0] { BANK } else { payer };
+        let after = exponential(&mut self.rng, 2_000);
+        let amount = cents(between(&mut self.rng, 10, 100));
+        self.issue(after, Payment::of([leg(payer, sources[0], amount)]));
+    }
+
+    /// Now and then retries the last payment so late that it finds other balances.
+    fn repeat_last(&mut self) {
+        let (name, payment) = self.issued[self.issued.len() - 1].clone();
+        if self.rng.chance(40) {
+            self.soon(500_000, &name, ShopRequest::Pay(Box::new(payment)));
+        }
     }
 
     /// Uses a name again after a long time, so that its home may have moved.
@@ -220,7 +253,9 @@ impl Orders {
     /// Another request that differs as little as possible.
     fn vary(&mut self, mut payment: Payment) -> Payment {
         match payment.transfers.first_mut().map(|leg| &mut leg.amount) {
-            Some(Quantity::Exactly(amount)) if self.rng.chance(70) => *amount = cents(amount.digits() as u64 + 1),
+            Some(Quantity::Exactly(amount) | Quantity::UpTo(amount)) if self.rng.chance(70) => {
+                *amount = cents(amount.digits() as u64 + 1)
+            }
             _ => _ = payment.metadata.insert("basket".to_owned(), self.rng.below(2).to_string()),
         }
         payment

@@ -23,6 +23,8 @@ const USUAL_SHARES: [(CoverageKind, &str, u64); 13] = [
     (CoverageKind::PaymentSeeds, "payment", 70),
     (CoverageKind::PaymentSeeds, "capture", 50),
     (CoverageKind::PaymentSeeds, "sweep", 60),
+    (CoverageKind::PaymentSeeds, "split payment", 40),
+    (CoverageKind::PaymentSeeds, "partial payment", 30),
     (CoverageKind::PaymentSeeds, "reversal", 60),
     (CoverageKind::PaymentSeeds, "closing", 80),
     (CoverageKind::PaymentSeeds, "freeze", 55),

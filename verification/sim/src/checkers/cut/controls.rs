@@ -5,13 +5,13 @@
 //! - A payment comes after every update of its accounts that was acknowledged before it was sent.
 //! - A rejection for a floor or a freeze was true at some moment of its request, and one for a closed period needs a
 //!   closing.
-//! - A sweep never draws on the overdraft limit.
+//! - A source that gives what it has never draws on the overdraft limit, and is empty before a later one pays.
 //!
 //! It shares no code with the ledger or the verifier of backups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use drachma_payments::Quantity;
+use drachma_payments::{Leg, Quantity};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
     Account, AppliedUpdate, ChangeContent, Flags, Freeze, Operation, Outcome, PendingState, PlaceHold, Reason, Record,
@@ -102,8 +102,8 @@ struct Stage {
 pub(super) struct AccountHistories<'a> {
     history: &'a History,
     call_times: BTreeMap<TransferId, CallTimes>,
-    /// The name, the payer and the payee of each sweep.
-    sweeps: BTreeSet<(TransferId, AccountId, AccountId)>,
+    /// The transfers of the first request under each name. Those of its rivals differ only in their amounts.
+    legs: BTreeMap<TransferId, &'a [Leg]>,
     stages: BTreeMap<AccountId, Vec<Stage>>,
     records: Vec<(Record, CallTimes)>,
 }
@@ -111,7 +111,7 @@ pub(super) struct AccountHistories<'a> {
 impl<'a> AccountHistories<'a> {
     pub(super) fn new(history: &'a History) -> AccountHistories<'a> {
         let mut call_times = BTreeMap::new();
-        let mut sweeps = BTreeSet::new();
+        let mut legs = BTreeMap::new();
         for call in &history.calls {
             // The calls are in the order in which they began.
             let times =
@@ -120,10 +120,9 @@ impl<'a> AccountHistories<'a> {
                 times.known = times.known.min(*at);
             }
             let ShopRequest::Pay(payment) = &call.request else { continue };
-            let legs = payment.transfers.iter().filter(|leg| leg.amount == Quantity::Sweep);
-            sweeps.extend(legs.map(|leg| (call.name.id(), leg.from.id(LEDGER), leg.to.id(LEDGER))));
+            legs.entry(call.name.id()).or_insert(&payment.transfers[..]);
         }
-        AccountHistories { history, call_times, sweeps, stages: BTreeMap::new(), records: Vec::new() }
+        AccountHistories { history, call_times, legs, stages: BTreeMap::new(), records: Vec::new() }
     }
 
     /// Records a transaction, with the accounts that it has changed.
@@ -133,19 +132,38 @@ impl<'a> AccountHistories<'a> {
             let is_update = rows.iter().filter_map(ChangeContent::updated).any(|update| update.account == account.id);
             let stage = Stage { account: *account, times: times.map(|times| (txn, times)), is_update };
             self.stages.entry(account.id).or_default().push(stage);
-            let mut paid = rows
-                .iter()
-                .filter_map(ChangeContent::transfer_and_sides)
-                .filter(|(transfer, _)| transfer.debit == account.id);
-            let is_swept = paid.any(|(transfer, _)| self.sweeps.contains(&(txn.id, transfer.debit, transfer.credit)));
-            if is_swept && total_debits(account) > account.credits_posted {
-                return Err(format!("a sweep takes more than is available, and leaves {account:?}"));
-            }
+        }
+        for leg in self.legs.get(&txn.id).copied().unwrap_or_default() {
+            self.check_sources(leg, rows)?;
         }
         let records = rows
             .iter()
             .filter_map(|row| if let ChangeContent::Outcome(decided) = row { decided.decode_record() } else { None });
         self.records.extend(records.zip(times));
+        Ok(())
+    }
+
+    /// Checks the state in which the last transaction has left the sources of one of its transfers.
+    fn check_sources(&self, leg: &Leg, rows: &[ChangeContent]) -> Verdict {
+        let has_paid = |source: &AccountId| {
+            let mut transfers = rows.iter().filter_map(ChangeContent::transfer_and_sides);
+            transfers.any(|(transfer, _)| (transfer.debit, transfer.credit) == (*source, leg.to.id(LEDGER)))
+        };
+        let sources: Vec<_> = leg.sources().map(|source| source.id(LEDGER)).collect();
+        for (index, source) in sources.iter().enumerate() {
+            let Some(Stage { account, .. }) = self.stages.get(source).and_then(|stages| stages.last()) else {
+                continue;
+            };
+            let later = &sources[index + 1..];
+            let pays_rest = matches!(leg.amount, Quantity::Exactly(_)) && later.is_empty();
+            if !pays_rest && has_paid(source) && total_debits(account) > account.credits_posted {
+                return Err(format!("a source gives more than is available, and is left as {account:?}"));
+            }
+            let is_skipped = leg.amount != Quantity::Sweep && later.iter().any(has_paid);
+            if is_skipped && total_debits(account) < account.credits_posted {
+                return Err(format!("a later source pays, although {account:?} is not empty"));
+            }
+        }
         Ok(())
     }
 
