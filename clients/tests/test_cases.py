@@ -64,9 +64,17 @@ class Run:
         return row.replace("@978:", "@").replace(self.prefix, "").replace(self.prefix[:-1], "$")
 
     def legs(self, legs: list[str]) -> list[Json]:
+        def sources(text: str) -> str | list[str]:
+            return [self.prefix + name for name in text.split(",")] if "," in text else self.prefix + text
+
+        def quantity(text: str) -> Json:
+            if text == "sweep":
+                return {"sweep": True}
+            return {"up_to": text[2:]} if text.startswith("..") else {"amount": text}
+
         return [
-            {"ledger": self.ledger, "from": self.prefix + debit, "to": self.prefix + credit}
-            | ({"sweep": True} if amount == "sweep" else {"amount": amount})
+            {"ledger": self.ledger, "from": sources(debit), "to": self.prefix + credit}
+            | quantity(amount)
             | dict.fromkeys(flags, True)
             for debit, credit, amount, *flags in map(str.split, legs)
         ]

@@ -327,6 +327,9 @@ const checks = {
     await browser.sees('.figures', /Refunded 2\.50 EUR Not refunded 3\.50 EUR/);
     await browser.sees('.heading .badge', /Partly refunded/);
     await isUsable();
+    await pay('split-1', { transfers: [leg(['fees', 'bob'], 'alice', '999.00'), leg('alice', 'fees', '1.00')] }, 402);
+    await search('split-1');
+    await browser.sees('tr.failing', /^1\. Next source bob.*998\.80 EUR/);
     await search('order-1');
     await browser.lists('.figure', ['Paid 20.20 EUR', 'Refunded 5.00 EUR', 'Not refunded 15.20 EUR']);
     await browser.sees('.facts', /User owner Groups g\d \(home\).*Refunded by refund-1/);

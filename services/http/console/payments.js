@@ -126,7 +126,7 @@ export function paymentTable(rows, about = {}) {
     if (!leg) return it.created && h('span.muted', `Creates ${plural(it.created.length, 'account')}`);
     return [
       fromTo(accountLink(leg.ledger, leg.from), accountLink(leg.ledger, leg.to)),
-      it.transfers.length > 1 && h('p.muted', `and ${plural(it.transfers.length - 1, 'more leg')}`),
+      it.transfers.length > 1 && h('p.muted', `and ${plural(it.transfers.length - 1, it.transfers.slice(1).every(({ fallback }) => fallback) ? 'more source' : 'more leg')}`),
     ];
   };
   return table([

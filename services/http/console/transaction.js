@@ -68,13 +68,16 @@ function outcome(it) {
   return banner('bad', headline, `Final since ${date(it.at)} ${zone}. No money moved. Another attempt needs a new name.`);
 }
 
-function legs({ transfers, pointer, code }) {
+function legs({ transfers, pointer, code, account }) {
   // The pointer is into the request, whose own transfers come after those that it captures, releases or reverses.
   const [, part, index] = /^#\/(transfers|amounts)\/(\d+)/.exec(pointer) ?? [];
   const derived = transfers.filter(leg => !['posted', 'held'].includes(leg.effect)).length;
-  const isFailing = at => at === Number(index) + (part === 'transfers' ? derived : 0);
+  // Each source of a transfer has a row, and they share its number.
+  const numberOf = at => transfers.slice(0, at + 1).filter(leg => !leg.fallback).length;
+  const failed = transfers.filter((_, at) => numberOf(at) - 1 === Number(index) + (part === 'transfers' ? derived : 0));
+  const isFailing = at => transfers[at] === (failed.find(leg => leg.from === account) ?? failed[0]);
   return table([
-    ['Leg', (leg, at) => `${at + 1}. ${KINDS[leg.effect]}`, 'tight'],
+    ['Leg', (leg, at) => `${numberOf(at)}. ${leg.fallback ? 'Next source' : KINDS[leg.effect]}`, 'tight'],
     ['Accounts', (leg, at) => [
       fromTo(accountLink(leg.ledger, leg.from), accountLink(leg.ledger, leg.to)),
       leg.forced && badge('warn', 'Forced'),

@@ -183,13 +183,18 @@ def _write(it: Put | Append | Add | Delete, field: str) -> api.Write:
 def _transfer(it: Leg, field: str) -> api.NewTransfer:
     if not isinstance(it, Leg):
         raise _invalid("a transfer is a Leg", it, field)
-    transfer: api.NewTransfer = {"ledger": it.ledger, "from": it.from_, "to": it.to, "code": it.code}
-    if it.sweep is False:
+    if not isinstance(it.from_, str | list | tuple):
+        raise _invalid("from_ is an account's name, or a list of names in their order", it.from_, f"{field}/from")
+    sources = it.from_ if isinstance(it.from_, str) else list(it.from_)
+    transfer: api.NewTransfer = {"ledger": it.ledger, "from": sources, "to": it.to, "code": it.code}
+    if it.sweep is False and it.up_to is None:
         transfer["amount"] = _amount(it.amount, f"{field}/amount")
-    elif it.sweep is True and it.amount is None:
+    elif it.sweep is False and it.amount is None:
+        transfer["up_to"] = _amount(it.up_to, f"{field}/up_to")
+    elif it.sweep is True and it.amount is None and it.up_to is None:
         transfer["sweep"] = True
     else:
-        raise _invalid("a Leg has either an amount, or sweep=True", it, field)
+        raise _invalid("a Leg has one of an amount, up_to and sweep=True", it, field)
     # The node refuses a value such as "false", which is true in Python.
     if it.force is not False:
         transfer["force"] = it.force

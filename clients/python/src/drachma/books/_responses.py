@@ -104,7 +104,8 @@ def _update(it: api.UpdatedAccount) -> Update:
 
 def line(it: api.Transfer) -> Line:
     amount = Decimal(it["amount"])
-    return Line(it["ledger"], it["from"], it["to"], amount, it["code"], it["effect"], it.get("forced", False))
+    flags = it.get("forced", False), it.get("fallback", False)
+    return Line(it["ledger"], it["from"], it["to"], amount, it["code"], it["effect"], *flags)
 
 
 def receipt(it: api.Transaction, replayed: bool = False) -> Receipt:

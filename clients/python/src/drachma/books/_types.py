@@ -41,19 +41,24 @@ class PendingState(Word):
 class Leg:
     """One transfer of a payment. `"42"` is an account's name, and `"~42"` the account with that number.
 
-    Give either `amount` or `sweep=True`. A sweep pays the available amount of `from_`, less the payment's other
-    transfers from it; that account must have the rule `no_overdraft`. An amount of zero posts nothing.
+    Give one of `amount`, `up_to` and `sweep=True`. `up_to` pays what is available, but at most this, and a sweep pays
+    all of it. An amount of zero posts nothing.
+
+    `from_` may be a list of sources. Each in turn gives its available amount, less the payment's other transfers from
+    it, and needs the rule `no_overdraft`. But the last source of an `amount` pays the rest like any other payer. The
+    receipt has one line for each source.
 
     `force=True` posts it even if `from_` lacks the money or is frozen. That needs the permission `force`. A payment
     forces all its transfers from an account, or none, and no hold.
     """
 
     ledger: str
-    from_: str
+    from_: str | list[str] | tuple[str, ...]
     to: str
     amount: Amount | None = None
     code: int = 1
     _: KW_ONLY
+    up_to: Amount | None = None
     sweep: bool = False
     force: bool = False
 
@@ -282,7 +287,10 @@ class TermsChange:
 
 @dataclass(frozen=True)
 class Line:
-    """A transfer of a receipt. `effect` is `posted`, `held`, `captured`, `released` or `reversed`."""
+    """A transfer of a receipt. `effect` is `posted`, `held`, `captured`, `released` or `reversed`.
+
+    `fallback` says that `from_` is a later source of the transfer that began in an earlier line.
+    """
 
     ledger: str
     from_: str
@@ -291,6 +299,7 @@ class Line:
     code: int
     effect: api.Effect
     forced: bool = False
+    fallback: bool = False
 
 
 @dataclass(frozen=True)
