@@ -63,6 +63,7 @@ PAGES = {
     "docs/recipes/month-end.md": "sh",
     "docs/recipes/marketplace.md#track-stock": "go",
     "docs/guides/reports.md#search-for-payments docs/guides/changes.md#notify-customers": "sh",
+    "docs/recipes/prepaid-credits.md": "sh",
     "docs/recipes/wallet.md": "sh",
     JAVA_GUIDE: "java",
     "clients/typescript/README.md": "ts",
