@@ -228,7 +228,9 @@ impl Grants {
             _ => Allowed::Nothing,
         });
         let pays_freely = has_ledger(rights, Pay, None) && has_ledger(rights, Issue, None);
-        let most = if !pays_freely && self.issues_money(transaction) { Allowed::AtHome } else { Allowed::All };
+        let mut sources = transaction.guards().iter().filter_map(|guard| guard.subject()?.account());
+        let issues = self.issues_money(transaction) || sources.any(|source| self.without_floor.contains(&source));
+        let most = if !pays_freely && issues { Allowed::AtHome } else { Allowed::All };
         allowed.fold(most, Allowed::min)
     }
 
