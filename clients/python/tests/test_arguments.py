@@ -39,7 +39,7 @@ def paying(amount: Any) -> Callable[[Any], object]:
         lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00", sweep=True)]),
         lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00", up_to="2.00")]),
         lambda books: books.pay("k", [Leg("EUR", "a", "b", up_to="2.00", sweep=True)]),
-        lambda books: books.pay("k", [Leg("EUR", {"a", "c"}, "b", "1.00")]),
+        lambda books: books.pay("k", [Leg("EUR", {"a", "c"}, "b", "1.00")]),  # type: ignore[arg-type]
         lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00")], hold=Hold(None)),
         lambda books: books.pay("k", [Leg("EUR", "a", "b", "1.00")], hold=0),
         lambda books: books.pay("k", writes=[drachma.Delete("\udce4")]),

@@ -11,7 +11,10 @@ function refuse(rule: string, code = "invalid_request"): never {
 export function checkForms({ transfers, hold, update }: api.TransactionRequest): void {
   // JSON leaves out a pair whose value is `undefined`, so data that the caller means to delete would stay.
   if (Array.isArray(update)) for (const it of update) pairs("metadata", it?.metadata ?? {});
-  if (Array.isArray(transfers) && transfers.some((transfer) => transfer?.amount === "all" || transfer?.up_to === "all")) {
+  if (
+    Array.isArray(transfers) &&
+    transfers.some((transfer) => transfer?.amount === "all" || transfer?.up_to === "all")
+  ) {
     refuse(
       "`all` is not an amount; to pay everything that is available, write `sweep: true` instead",
       "invalid_amount",
