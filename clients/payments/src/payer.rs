@@ -222,10 +222,11 @@ impl<'a> Payer<'a> {
     pub fn on_answer(&mut self, answer: Result<DriverResponse, Error>) -> Option<Result<Receipt, Error>> {
         let was_sent = matches!(self.stage, Stage::Planned(_, Phase::Sent(_)));
         let has_read = answer.is_ok() && !was_sent;
-        let had_guards = matches!(
-            &self.stage,
-            Stage::Planned(_, Phase::Sent(sent)) if !sent.transaction.guards().is_empty()
-        );
+        let had_guards = denial(&answer).is_none()
+            && matches!(
+                &self.stage,
+                Stage::Planned(_, Phase::Sent(sent)) if !sent.transaction.guards().is_empty()
+            );
         let mut next = self.call.advance(mem::replace(&mut self.stage, Stage::Ended), answer);
         if self.has_sent_guards {
             next = next.map_err(in_doubt);
@@ -376,6 +377,12 @@ impl Attempt {
         phase: Phase,
         answer: Result<DriverResponse, Error>,
     ) -> Result<Next<Phase>, Error> {
+        // An earlier attempt may have committed with other amounts, which the user's rights allowed.
+        if self.plan.has_draws()
+            && let (Phase::Sent(_), Some(refusal)) = (&phase, denial(&answer))
+        {
+            return Ok(Next::Wait(Phase::ExistingRecord(Some(refusal))));
+        }
         let phase = match (phase, answer) {
             (Phase::Bound(index, _), Ok(DriverResponse::Accounts(found))) if found.len() == 1 => {
                 call.check_ledger(index, found[0].map(|account| account.ledger))?;
@@ -486,6 +493,15 @@ fn record_of_decision(transaction: &Transaction, note: Note, decision: Decision)
     let record = Record::of(transaction, decision)?;
     // The engine has compared the content, so the record has this note, unless it is that of a cancel.
     Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
+}
+
+/// The error of a request that was denied. A driver may explain the denial itself, or only pass on the status.
+fn denial(answer: &Result<DriverResponse, Error>) -> Option<Error> {
+    match answer {
+        Ok(DriverResponse::Transacted { status: Status::Denied, .. }) => phase_without_decision(Status::Denied).err(),
+        Err(error) if error.code() == Some(Code::Denied) => Some(error.clone()),
+        _ => None,
+    }
 }
 
 /// What follows a transaction that has got no decision.

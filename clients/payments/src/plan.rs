@@ -338,8 +338,12 @@ impl PaymentPlan {
                 self.add_draw(Draw { transfer: index, steps: first..self.note.steps.len(), demand })?;
             }
         }
-        // A sweep takes what all other transfers leave.
-        self.draws.sort_by_key(|draw| draw.demand == Demand::Everything);
+        // A draw that accepts less takes what the exact amounts leave, and a sweep what all others do.
+        self.draws.sort_by_key(|draw| match draw.demand {
+            Demand::Exactly(_) => 0,
+            Demand::UpTo(_) => 1,
+            Demand::Everything => 2,
+        });
         Ok(())
     }
 

@@ -175,7 +175,8 @@ pub enum Status {
 }
 
 impl Status {
-    /// Whether the status can no longer change.
+    /// Whether the status can no longer change. For a transaction with [guards](super::Transaction::guards), a
+    /// conflict still can.
     pub fn is_final(self) -> bool {
         matches!(self, Status::Committed | Status::Rejected(_) | Status::IdConflict(_))
     }

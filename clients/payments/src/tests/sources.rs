@@ -35,9 +35,10 @@ fn each_source_gives_what_it_has_in_turn() {
         ("promo shop ..2.00", &[200]),
         ("gift shop ..2.00", &[0]),
         ("promo+cash shop sweep", &[300, 1000]),
-        // Fixed amounts come first, then limits in their order, and sweeps last.
+        // Fixed amounts come first, then exact ones from several sources, then limits, and sweeps last.
         ("promo+cash shop 2.50, promo+cash fees 1.00, promo tip 0.10", &[250, 0, 40, 60, 10]),
         ("cash bank sweep, promo+cash shop 4.00", &[900, 300, 100]),
+        ("cash bank ..10.00, promo+cash shop 4.00", &[900, 300, 100]),
     ] {
         assert_eq!(amounts_of(&split(&pay(text), [300, 0, 1000])), expected, "{text}");
     }
@@ -82,12 +83,21 @@ fn a_sweep_reads_again_if_the_funds_it_read_are_gone() {
 #[test]
 fn nothing_is_refused_after_a_lost_race_because_a_delayed_copy_may_commit() {
     let denied = || DriverResponse::Transacted { status: Status::Denied, replayed: false, decision: None };
-    let first = || [euros(), balance(500, Rule::NoOverdraft)];
-    assert_eq!(refusal(end(payer("s", pay("bob bank sweep"), first()), denied())), "denied ");
-    let absent = DriverResponse::Record(RecordReply::Absent);
-    let again = [CONFLICT, absent, DriverResponse::Paused(7), balance(20, Rule::NoOverdraft)];
-    let loser = payer("s", pay("bob bank sweep"), first().into_iter().chain(again));
-    assert_eq!(end(loser, denied()), Err(Error::Unknown(Status::Unknown)));
+    let absent = || DriverResponse::Record(RecordReply::Absent);
+    let first = || [euros(), balance(500, Rule::NoOverdraft)].into_iter();
+    assert_eq!(refusal(end(payer("s", pay("bob bank sweep"), first().chain([denied()])), absent())), "denied ");
+    let again = [CONFLICT, absent(), DriverResponse::Paused(7), balance(20, Rule::NoOverdraft), denied()];
+    let loser = payer("s", pay("bob bank sweep"), first().chain(again));
+    assert_eq!(end(loser, absent()), Err(Error::Unknown(Status::Unknown)));
+}
+
+#[test]
+fn a_retry_is_replayed_although_its_new_amounts_are_denied() {
+    let reading = |cents| payer("s", pay("bob bank sweep"), [euros(), balance(cents, Rule::NoOverdraft)]);
+    let mut retry = reading(90_000);
+    assert_eq!(retry.on_answer(Err(Error::refused(Code::Denied, "the amount is too large"))), None);
+    let replay = end(retry, found(&stored(&sending(&reading(500))))).unwrap();
+    assert!(replay.replayed && replay.transfers[0].amount == parse("5.00"));
 }
 
 #[test]

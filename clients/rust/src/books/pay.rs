@@ -57,7 +57,12 @@ impl<'a> Driver<'a> {
                         return Ok(DriverResponse::Record(record));
                     }
                 };
-                recording.end_transaction(&done);
+                // A guard that has failed may hold again when a delayed copy arrives.
+                if matches!(done.status, Status::IdConflict(_)) && !transaction.guards().is_empty() {
+                    recording.end_transaction(&TransactionAnswer::without_outcome(Status::Unknown));
+                } else {
+                    recording.end_transaction(&done);
+                }
                 let TransactionAnswer { status, replayed, decision, .. } = done;
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
