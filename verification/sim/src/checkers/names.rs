@@ -360,11 +360,14 @@ impl Checker for Names {
         for (id, name) in &self.names {
             let checked =
                 check_postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.check_conditions(name));
-            // A cancel answers every content, so then only the ids of its transfers explain a conflict.
-            let has_ids =
-                |index: &usize| name.contents[*index].0.operations.iter().any(|operation| operation.own_id().is_some());
+            // A cancel answers every content. So then a conflict needs a transfer with its own id, or a guard, whose failure
+            // is a conflict by definition.
+            let may_conflict = |index: &usize| {
+                let (content, ..) = &name.contents[*index];
+                !content.guards().is_empty() || content.operations.iter().any(|operation| operation.own_id().is_some())
+            };
             let is_explained =
-                name.outcome.is_some_and(|(outcome, _)| outcome != CANCELLED) || name.losers.iter().all(has_ids);
+                name.outcome.is_some_and(|(outcome, _)| outcome != CANCELLED) || name.losers.iter().all(may_conflict);
             let explained =
                 if is_explained { Ok(()) } else { Err("it has a conflict with no other content".to_owned()) };
             checked.and(explained).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))?;

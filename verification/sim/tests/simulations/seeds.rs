@@ -19,7 +19,7 @@ use drachma_sim::trace::TraceRetention;
 const SEEDS: u64 = 24;
 
 /// The percentage of seeds that commit each kind of payment, or finish each kind of reading.
-const USUAL_SHARES: [(CoverageKind, &str, u64); 13] = [
+const USUAL_SHARES: [(CoverageKind, &str, u64); 15] = [
     (CoverageKind::PaymentSeeds, "payment", 70),
     (CoverageKind::PaymentSeeds, "capture", 50),
     (CoverageKind::PaymentSeeds, "sweep", 60),
