@@ -262,7 +262,7 @@ mod tests {
     /// A snapshot of two nodes, of which only the first does any work.
     fn snapshot(user: u64, syncs: u64, entries: u64) -> UsageSnapshot {
         let used = Some(ProcessUsage { user, ..ProcessUsage::default() });
-        let busy = NodeUsage { process: Some(7), used, syncs, uptime: user };
+        let busy = NodeUsage { process: Some(7), used, syncs, log_bytes: 0, uptime: user };
         let idle = NodeUsage { process: Some(8), used: Some(ProcessUsage::default()), ..NodeUsage::default() };
         let nodes = BTreeMap::from([(NodeId(1), Some(busy)), (NodeId(2), Some(idle))]);
         UsageSnapshot { nodes, entries: BTreeMap::from([(GroupId(1), entries)]), own: ProcessUsage::default() }
