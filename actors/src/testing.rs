@@ -45,7 +45,6 @@ pub(crate) fn serve(map: ShardMap) -> Serve {
         time: LogTime(0),
         date: Date(0),
         format_version: FORMAT,
-        counter: 0,
         map,
         coordinated: Vec::new(),
         in_doubt: Vec::new(),

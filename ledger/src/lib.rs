@@ -127,6 +127,7 @@ pub use query::shared_scan::SharedScan;
 pub use query::sums::TrialBalanceScan;
 pub use query::timeline::{KeyQueue, Timeline, UnfinishedClosing};
 pub use query::totals::TotalsScan;
+pub use query::waits::{Contender, Wait};
 pub use shards::evaluate::{merge_replies, swap_replies};
 pub use state::{LedgerState, LedgerView};
 
@@ -432,7 +433,8 @@ impl Ledger {
     #[cfg(any(feature = "planted", debug_assertions))]
     pub fn end_entry_differently(&mut self) {
         // Any replicated value would do. This counter is part of the state's digest, and moves no money.
-        self.state.clock.ages = self.state.clock.ages.saturating_add(1);
+        let arrivals = self.state.admission.queue().arrivals();
+        self.state.admission.load_arrivals(arrivals.saturating_add(1));
     }
 
     /// The last leaders whose first entries are applied.

@@ -1,6 +1,6 @@
 //! Outputs of applied entries. Only the leader's node uses them.
 
-use drachma_protocol::ids::{AccountId, Age, Attempt, Ballot, CommandRef, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, Ballot, CommandRef, TxnId};
 use drachma_protocol::message::client::{RefusalReason, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{Bundle, BundleEnd, Verdict};
 use drachma_protocol::message::moves::MoveOutput;
@@ -85,8 +85,6 @@ pub enum TxnOutput {
         txn: TxnId,
         attempt: Attempt,
         vote: VoteKind,
-        /// The group's Lamport clock for the ages of transactions.
-        counter: u64,
         /// When the vote was given.
         at: Moment,
         /// For a yes vote: the replies to operations on this group's data.
@@ -132,7 +130,8 @@ pub struct PreparedBundle {
 pub struct CoordinatedTxn {
     pub txn: TxnId,
     pub attempt: Attempt,
-    pub age: Age,
+    /// Whether the attempt asks its groups in ascending order.
+    pub is_ordered: bool,
     /// All participating groups, this one first.
     pub participants: Participants,
     pub action: Action,
@@ -153,7 +152,7 @@ pub struct CoordinatedTxn {
 wire_struct!(CoordinatedTxn {
     txn,
     attempt,
-    age,
+    is_ordered,
     participants,
     action,
     deadline,

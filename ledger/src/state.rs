@@ -39,9 +39,6 @@ pub(crate) struct LedgerClock {
     pub(crate) lineage: Lineage,
     /// `None` before the first entry.
     pub(crate) members: Option<Members>,
-    /// A Lamport clock that assigns ages to transactions. With wall clocks, a group whose clock is behind would win
-    /// every conflict.
-    pub(crate) ages: u64,
     /// The timestamp of the last move from or to the group. It proves to a recovery that no data has moved since.
     pub(crate) moved: Timestamp,
 }
@@ -60,11 +57,8 @@ impl LedgerClock {
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(crate) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let LedgerClock { applied, time, date, last, leader, lineage, members, ages, moved } = self;
-        sum.row(
-            b'g',
-            &[applied, time, date, last, ages, moved, &arrivals, leader, lineage, members, &capacity, &epoch],
-        );
+        let LedgerClock { applied, time, date, last, leader, lineage, members, moved } = self;
+        sum.row(b'g', &[applied, time, date, last, moved, &arrivals, leader, lineage, members, &capacity, &epoch]);
     }
 
     /// The moment that [`LedgerClock::tick`] would return. It never goes back.
@@ -99,11 +93,6 @@ impl LedgerClock {
     pub(crate) fn stamp_decided(&mut self, at: Moment, by: UserNumber, txn: TxnId) -> Stamp {
         planted!(Bug::DecisionNotRaised => {}, else self.observe(at.timestamp));
         Stamp::new(at, by, txn)
-    }
-
-    /// Advances the Lamport clock to at least another group's counter.
-    pub(crate) fn observe_age(&mut self, counter: u64) {
-        self.ages = self.ages.max(counter);
     }
 }
 

@@ -308,17 +308,6 @@ impl fmt::Display for MoveId {
     }
 }
 
-/// The age of a transaction, which determines who waits for whom: a Lamport counter, then the id. Smaller is older.
-/// Assigned once and kept in retries.
-#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Age {
-    /// The counter of the group that assigned it.
-    pub counter: u64,
-    /// Breaks ties.
-    pub id: TransferId,
-}
-wire_struct!(Age { counter, id });
-
 /// The destination of a response: a connection of the gateway, and the request on it. Only valid on its own node.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Origin {

@@ -23,6 +23,7 @@ impl From<books::Error> for Failure {
                 let message = format!("{}: a group has not responded in time", status.name());
                 return Failure::unavailable(message).hint("`drachma status` shows why; repeating the command is safe");
             }
+            books::Error::Contended(_) => return Failure::unavailable(error.to_string()),
             books::Error::Rejected(_) | books::Error::Conflict(_) => return Failure::failed(error),
         };
         let part = refusal.field.as_deref().and_then(tables::describe_pointer);

@@ -95,6 +95,7 @@ pub(crate) fn status(result: &Result<Receipt, Error>) -> Result<(Status, Option<
         Err(Error::Rejected(receipt)) => Ok((receipt.outcome.into(), Some(receipt))),
         Err(Error::Conflict(other)) => Ok((Status::IdConflict(other.as_ref().map(|other| other.outcome)), None)),
         Err(Error::Unknown(status)) => Ok((*status, None)),
+        Err(Error::Contended(_)) => Ok((Status::Unknown, None)),
         Err(Error::Refused(refusal)) => Err(refusal),
     }
 }
@@ -109,6 +110,9 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
     let result = context.books.pay(name, payment, Some(context.timeout)).await;
     let (status, receipt) = status(&result).map_err(|refusal| Error::Refused(refusal.clone()))?;
     let culprit = receipt.and_then(|receipt| receipt.culprit.account.as_ref()).map(ToString::to_string);
+    if let Err(Error::Contended(subject)) = &result {
+        output::remark(format!("Other transactions kept {subject} busy until the deadline."));
+    }
     tables::print_outcome(context.format, tables::PAYMENT, [PaymentResponse::new(name, result)])?;
     let quoted_name = text::quoted(name.as_str());
     match status {

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::health::{Health, ProblemReports};
+use drachma_admin::in_doubt::InDoubtSurvey;
 use drachma_admin::placement::PlacementOverview;
 use drachma_admin::replicas::{Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::{MemberState, Role, node};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{LeaderPhase, NodeStatus};
+use drachma_protocol::message::operator::{Contended, LeaderPhase, NodeStatus};
 use drachma_protocol::model::Members;
 use drachma_protocol::time::Span;
 
@@ -75,6 +76,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     let (health, moves, nodes, overview) =
         tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), PlacementOverview::take(admin));
     let placement_outage = health.placement_outage();
+    let contended = InDoubtSurvey::take(admin, &health).await.contended;
     let Health { groups, placement, reports, refusals, .. } = health;
 
     let mut rows = Vec::new();
@@ -84,6 +86,9 @@ async fn show_replicas(context: &Context) -> Outcome {
                 reports.of_replica(replica.node, group.id).map(|problem| problem.text.clone()).collect();
             remarks.extend(member_remarks(group, replica));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
+            if group.leader().is_some_and(|(leader, _)| leader == replica.node) {
+                remarks.extend(contended.get(&group.id).and_then(|contended| contention_remark(contended)));
+            }
             let sync_time = nodes.get(&replica.node).and_then(|status| status.sync_time);
             rows.push(replica_row(group, replica, sync_time, admin.absence(&groups, replica.node), remarks));
         }
@@ -127,6 +132,13 @@ async fn show_replicas(context: &Context) -> Outcome {
         ));
     }
     Ok(report_outages(&groups, &reports, context.format))
+}
+
+/// The accounts and keys at which several operations wait. A single one is no queue.
+fn contention_remark(contended: &[Contended]) -> Option<String> {
+    let describe = |one: &Contended| format!("{} ({} waiting)", output::printable(&one.subject), one.waiting);
+    let queues: Vec<String> = contended.iter().filter(|one| one.waiting > 1).map(describe).collect();
+    (!queues.is_empty()).then(|| format!("contended: {}", queues.join(", ")))
 }
 
 /// How far the replaced values of keys are erased.
@@ -335,6 +347,15 @@ mod tests {
             is_debug_build: false,
             sync_time: None,
         }
+    }
+
+    #[test]
+    fn only_queues_of_several_operations_are_remarked_on() {
+        let queue = |subject: &str, waiting| Contended { subject: subject.to_owned(), waiting };
+        let contended = [queue("key stock/12", 40), queue("account 7", 2), queue("account 8", 1)];
+        let expected = "contended: key stock/12 (40 waiting), account 7 (2 waiting)";
+        assert_eq!(contention_remark(&contended).as_deref(), Some(expected));
+        assert_eq!(contention_remark(&contended[2..]), None);
     }
 
     #[test]

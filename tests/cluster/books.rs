@@ -68,7 +68,7 @@ fn describe(result: &Result<Receipt, Error>) -> String {
         }
         Err(Error::Conflict(existing)) => format!("conflict {}", if existing.is_some() { "shown" } else { "hidden" }),
         Err(Error::Refused(refusal)) => format!("refused {}", refusal.code.name()),
-        Err(Error::Unknown(_)) => "unknown".to_owned(),
+        Err(Error::Unknown(_) | Error::Contended(_)) => "unknown".to_owned(),
     }
 }
 
@@ -86,7 +86,7 @@ impl BlockingBooks<'_> {
     fn pay(&self, name: &str, payment: &Payment) -> Result<Receipt, Error> {
         // On a slow machine a request is copied to a second node, and then a denial is not certain.
         let mut tries = (0..10).map(|_| self.cluster.block_on(self.books.pay(&parse(name), payment, None)));
-        tries.find(|result| !matches!(result, Err(Error::Unknown(_)))).expect("an answer")
+        tries.find(|result| !matches!(result, Err(Error::Unknown(_) | Error::Contended(_)))).expect("an answer")
     }
 
     /// Checks the result of a payment, and that a repeat gets the same.

@@ -8,8 +8,10 @@
 //! [`Serve`](crate::role::local::Serve); see the tables in [`recovery`].
 //!
 //! A request enters through [`intake`], and waits in [`requests`] for its results. [`serving`] begins its attempts,
-//! [`votes`] counts their votes, and [`decisions`] announces the verdicts. Plain transfers usually go in [`bundles`].
+//! [`asking`] requests their votes, [`votes`] counts them, and [`decisions`] announces the verdicts. Plain transfers
+//! usually go in [`bundles`].
 
+mod asking;
 mod bundles;
 mod decisions;
 mod expiry;

@@ -18,9 +18,10 @@ use drachma_protocol::message::address::Address;
 use drachma_protocol::message::txn::{PROBE_LIMIT, Probe, ProbeReply};
 use drachma_protocol::planted::planted;
 
+use super::asking::send_prepare;
 use super::decisions::Decisions;
 use super::peers::ProbeCursor;
-use super::serving::{ServingCoordinator, Txns, send_prepare};
+use super::serving::{ServingCoordinator, Txns};
 use crate::role::{Event, Timer};
 use crate::two_phase_commit::label;
 use crate::two_phase_commit::role::Context;

@@ -25,10 +25,13 @@
 //! |---|---|---|---|
 //! | T1 | before `Begin` was chosen | none | none: participants inquire on a new leader or a timeout (I4 to I6) |
 //! | T2 | after `Begin` | undecided, time remains | request the votes again for the same attempt |
-//! | T3 | after `Begin` | undecided, its deadline has passed | decide abort |
+//! | T3 | after `Begin` | undecided, and ordered or past its deadline | decide abort |
 //! | T4 | after `Decide` | decided, with other participants | send the decision until all have acknowledged it |
 //! | T4 | before the last acknowledgement | the same: those are not logged | the same: they acknowledge again |
 //! | T5 | before `Forget` | decided, without other participants | forget |
+//!
+//! The log does not say how far an ordered attempt had come. Asking its groups again could make it wait in one while it
+//! holds something in a higher one, so it is aborted. Its client retries with the new leader anyway.
 
 use std::cmp::Ordering;
 
@@ -101,7 +104,7 @@ fn answer(serving: Ballot, asked: Ballot, known: AttemptStatus) -> (&'static str
 enum RecoveryAction {
     /// Request the votes again. This much time remains for preparing.
     RequestVotes(Span),
-    /// Decide abort, because its deadline has passed.
+    /// Decide abort, because no time remains.
     Abort,
     /// Send the decision until all participants have acknowledged it.
     Announce(Verdict),
@@ -123,17 +126,18 @@ fn recovery_action(verdict: Option<Verdict>, remaining: Span, others: usize) -> 
 impl ServingCoordinator {
     /// Takes over a record of the previous leader.
     pub(super) fn recover(&mut self, record: CoordinatedTxn, log_time: LogTime, cx: &mut Context<'_>) {
-        let CoordinatedTxn { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
+        let CoordinatedTxn { txn, attempt, is_ordered, participants, action, deadline, vote, values, verdict, .. } =
+            record;
         let at = record.at;
         let swapped = record.swapped;
         let by = record.by;
         let key = (txn, attempt);
         assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
         let others: Groups = participants.others().collect();
-        let remaining = Span(deadline.0.saturating_sub(log_time.0));
+        let may_continue = planted!(Bug::OrderedAttemptResumed => true, else !is_ordered);
+        let remaining = Span(if may_continue { deadline.0.saturating_sub(log_time.0) } else { 0 });
         let (row, next) = recovery_action(verdict, remaining, others.len());
         cx.effects.trace(Event::Recovery, || format!("{row} {}", label(txn, attempt)));
-        self.counter = self.counter.max(age.counter);
         planted!(
             Bug::DecisionsForgotten => if verdict.is_some() { return },
             Bug::UndecidedForgotten => if verdict.is_none() { return },
@@ -172,7 +176,7 @@ impl ServingCoordinator {
             action,
             encoded,
             by,
-            age,
+            is_ordered,
             participants,
             waiters: Waiters::new(),
             tries: 0,

@@ -13,10 +13,10 @@ use std::collections::{BTreeSet, VecDeque};
 use drachma_ledger::collections::{DenseMap, dense_map};
 use drachma_ledger::output::TxnOutput;
 use drachma_ledger::swap_replies;
-use drachma_protocol::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId};
+use drachma_protocol::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, Response, TransactionDone};
-use drachma_protocol::message::command::{Begin, Command, Prepare, Resolve, Verdict};
+use drachma_protocol::message::command::{Command, Resolve, Verdict};
 use drachma_protocol::message::txn::{BundleEnded, Resolved, TxnMessage, VoteKind};
 use drachma_protocol::model::{
     Action, EncodedAction, Grant, Outcome, REQUESTERS_LIMIT, Reason, Reply, Transfer, TransferResult,
@@ -27,6 +27,7 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Moment, Span, Time};
 use smallvec::{SmallVec, smallvec};
 
+use super::asking::ask_first_groups;
 use super::bundles::CoordinatorBundles;
 use super::decisions::{AppliedDecision, AttemptKey, Decisions};
 use super::expiry::{EXPIRY_TIMEOUT, MAX_EXPIRY_ATTEMPTS};
@@ -42,7 +43,8 @@ use crate::two_phase_commit::{label, summarise};
 
 /// Maximum number of transactions that are begun or ended in one step.
 pub(super) const MAX_PER_STEP: usize = 512;
-/// First pause before retrying a transaction that got a `die` vote. It doubles a few times, with jitter.
+/// First pause before retrying a transaction, for example because its id was in progress. It doubles a few times, with
+/// jitter.
 const BACKOFF: Span = Span::from_millis(2);
 const BACKOFF_DOUBLINGS: u32 = 5;
 
@@ -55,8 +57,6 @@ const BACKOFF_DOUBLINGS: u32 = 5;
 #[derive(Clone, Debug, Default)]
 pub struct ServingCoordinator {
     pub(super) ballot: Ballot,
-    // The age counter: the last value assigned or received.
-    pub(super) counter: u64,
     pub(super) requests: Requests,
     // Transfers that have arrived and will begin in the next turns.
     pub(super) backlog: VecDeque<(RequestItem, Action)>,
@@ -82,8 +82,8 @@ pub(super) struct Txn {
     pub(super) encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
-    // The same in all attempts, so that the transaction eventually becomes the oldest, and wins its conflicts.
-    pub(super) age: Age,
+    // Whether its attempts ask the groups in ascending order, because an earlier one was blocked.
+    pub(super) is_ordered: bool,
     pub(super) participants: Participants,
     pub(super) waiters: Waiters,
     pub(super) tries: u32,
@@ -112,11 +112,11 @@ impl Txn {
         self.current.as_mut().filter(|current| current.attempt == attempt)
     }
 
-    /// The current attempt, if it needs the vote of this group.
+    /// The current attempt, if it has asked this group and needs its vote.
     pub(super) fn awaits(&self, group: GroupId) -> Option<Attempt> {
         let current = self.current.as_ref().filter(|current| current.proposed.is_none() && !current.given_up)?;
         let position = self.participants.groups().position(|other| other == group)?;
-        current.votes[position].is_none().then_some(current.attempt)
+        (current.votes[position].is_none() && current.has_asked(group)).then_some(current.attempt)
     }
 }
 
@@ -175,13 +175,12 @@ impl ServingCoordinator {
     ) {
         let own = Some(cx.shared.me.group);
         assert_eq!(participants.coordinator(), own, "the owner of the first account or key coordinates");
-        self.counter = self.counter.saturating_add(1);
-        let age = Age { counter: self.counter, id: id.id };
         self.peers.add(participants.others(), cx.now + cx.shared.probe_after);
         let encoded = EncodedAction::from(action.clone());
         // Without a request, it is the coordinator's own work.
         let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.grant(*waiter).clone());
-        let txn = Txn { action, encoded, by, age, participants, waiters, tries: 0, due: None, current: None };
+        let txn =
+            Txn { action, encoded, by, is_ordered: false, participants, waiters, tries: 0, due: None, current: None };
         assert!(
             self.txns.insert(id, Box::new(txn)).is_none(),
             "a transaction is begun once; further requests are attached"
@@ -217,6 +216,7 @@ impl ServingCoordinator {
             replayed: same,
             replies: None,
             decision,
+            waited_for: None,
         })
     }
 
@@ -241,23 +241,8 @@ impl ServingCoordinator {
         cx.shared.last_number += 1;
         let number = planted!(Bug::SameAttempt => 1, else cx.shared.last_number);
         let attempt = Attempt { generation, home: cx.shared.me.group, ballot: self.ballot, number };
-        let current = AttemptState::new(attempt, txn.participants.groups().len(), prepare_deadline);
-        self.proposals.push(Command::Begin(Begin {
-            txn: id,
-            attempt,
-            age: txn.age,
-            participants: txn.participants.clone(),
-            action: txn.encoded.clone(),
-            by: txn.by.clone(),
-            deadline: prepare_deadline.since(cx.now),
-        }));
-        txn.current = Some(current);
-
-        // The prepares need not wait for the `Begin`. If it never takes effect, the attempt cannot commit, and the
-        // participants learn that by presumed abort.
-        for group in txn.others() {
-            send_prepare(id, txn, group, cx);
-        }
+        txn.current = Some(AttemptState::new(attempt, txn.participants.groups().len(), prepare_deadline));
+        ask_first_groups(id, txn, &mut self.proposals, cx);
         self.set_timer(id, Some(prepare_deadline));
     }
 
@@ -269,13 +254,20 @@ impl ServingCoordinator {
     // they will inquire.
     fn abandon_attempt(&mut self, id: TxnId, attempt: Attempt, cx: &mut Context<'_>) -> Option<AttemptState> {
         let txn = self.txns.get_mut(&id)?;
-        txn.current_attempt(attempt)?;
-        for group in txn.others() {
+        let ended = txn.current.take_if(|current| current.attempt == attempt)?;
+        for group in txn.others().filter(|group| ended.has_asked(*group)) {
             let resolve =
                 Resolve { txn: id, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() };
             cx.send(group, None, TxnMessage::Resolve(resolve));
         }
-        txn.current.take()
+        Some(ended)
+    }
+
+    /// Aborts an attempt whose `Begin` was never proposed. That needs no log entry, because it cannot commit.
+    pub(super) fn abort_unlogged(&mut self, id: TxnId, attempt: Attempt, cx: &mut Context<'_>) {
+        if let Some(ended) = self.abandon_attempt(id, attempt, cx) {
+            self.on_aborted(id, &ended, cx);
+        }
     }
 
     // Handles an applied decision. Only the first one counts, whatever this leader has proposed.
@@ -294,7 +286,6 @@ impl ServingCoordinator {
             return;
         }
         let Some(ended) = txn.current.take() else { return };
-        let is_expiry = matches!(txn.action, Action::Expire(_));
         let had_committed = ended.votes.contains(&Some(VoteKind::AlreadyCommitted));
         if had_committed {
             cx.effects.notice(Event::CommittedWithoutRecord, label(id, attempt));
@@ -309,7 +300,8 @@ impl ServingCoordinator {
             swapped: swap_replies(&replies),
         };
         let decision = decided.decision();
-        self.decisions.announce(key, decided, txn.others().collect(), &mut self.peers, cx);
+        let others = txn.others().filter(|group| verdict != Verdict::Abort || ended.has_asked(*group));
+        self.decisions.announce(key, decided, others.collect(), &mut self.peers, cx);
 
         let reported = planted!(
             Bug::AbortIsFinal =>
@@ -317,18 +309,26 @@ impl ServingCoordinator {
             else verdict
         );
         assert!(verdict != Verdict::Commit || ended.begun, "only a transaction that has begun commits");
-        let result = match (reported, ended.cause()) {
-            (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
-            (Verdict::Reject(rejection), _) => TransferResult::Done(Outcome::Rejected(rejection.reason)),
-            (Verdict::Abort, AbortCause::Denied) => TransferResult::Denied,
-            (Verdict::Abort, AbortCause::Moved) => TransferResult::Moved,
-            (Verdict::Abort, AbortCause::Busy) if !is_expiry => TransferResult::Retry,
-            (Verdict::Abort, AbortCause::Busy | AbortCause::Retry) => return self.schedule_retry(id, &ended, cx),
-        };
+        let Some(outcome) = reported.outcome() else { return self.on_aborted(id, &ended, cx) };
+        let result = TransferResult::Done(outcome);
         let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
         // The leader that proposed the decision reports the outcome as new.
         let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
-        self.finish(id, &TransactionDone { result, replayed, replies, decision }, cx);
+        self.finish(id, &TransactionDone { result, replayed, replies, decision, waited_for: None }, cx);
+    }
+
+    // Responds to the clients of an aborted attempt, or begins another one.
+    fn on_aborted(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
+        let is_expiry = self.txns.get(&id).is_some_and(|txn| matches!(txn.action, Action::Expire(_)));
+        let done = match ended.cause() {
+            AbortCause::Denied => TransferResult::Denied.into(),
+            AbortCause::Moved => TransferResult::Moved.into(),
+            AbortCause::Busy if !is_expiry => {
+                TransactionDone { waited_for: ended.waited_for(), ..TransferResult::Retry.into() }
+            }
+            AbortCause::Busy | AbortCause::Retry => return self.schedule_retry(id, ended, cx),
+        };
+        self.finish(id, &done, cx);
     }
 
     // Ends a transaction: all waiting requests get the same result, but only the first one gets it as new.
@@ -352,7 +352,7 @@ impl ServingCoordinator {
         }
     }
 
-    // Handles the end of an attempt without an outcome: retry for clients that still wait, with the same age.
+    // Handles the end of an attempt without an outcome: retry for clients that still wait.
     fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
         self.answer_late(id, cx);
         let Some(txn) = self.txns.get_mut(&id) else { return };
@@ -372,6 +372,11 @@ impl ServingCoordinator {
         }
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
         txn.tries += 1;
+        if ended.votes.contains(&Some(VoteKind::Blocked)) && !txn.is_ordered {
+            // An ordered attempt waits in the groups' queues, so a pause would only cost time.
+            txn.is_ordered = planted!(Bug::BlockedRetriedAtOnce => false, else true);
+            return self.begin(id, cx);
+        }
         let pause = Span(pause / 2 + cx.shared.rng.below(pause));
         self.set_timer(id, Some(cx.now + pause));
     }
@@ -412,6 +417,8 @@ impl ServingCoordinator {
         cx.effects.trace(Event::GivenUp, || label(id, attempt));
         if begun {
             self.propose_decision(id);
+        } else if !current.has_asked(attempt.home) {
+            self.abort_unlogged(id, attempt, cx);
         } else {
             self.answer_late(id, cx);
         }
@@ -443,7 +450,6 @@ impl ServingRole for ServingCoordinator {
         let coordinated = std::mem::take(&mut serve.coordinated);
         let mut serving = ServingCoordinator {
             ballot: serve.ballot,
-            counter: serve.counter,
             txns: dense_map(cx.shared.limits.seed),
             decisions: Decisions::new(cx.shared.limits.seed),
             ..ServingCoordinator::default()
@@ -470,8 +476,7 @@ impl ServingRole for ServingCoordinator {
                     self.propose_decision(txn);
                 }
             }
-            TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home == cx.shared.me.group => {
-                self.counter = self.counter.max(counter);
+            TxnOutput::Voted { txn, attempt, vote, at, values } if attempt.home == cx.shared.me.group => {
                 if self.current_attempt(txn, attempt).is_some() {
                     self.take_vote(txn, attempt.home, vote, at, values, cx);
                 }
@@ -482,7 +487,7 @@ impl ServingRole for ServingCoordinator {
             TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
                 if self.abandon_attempt(txn, attempt, cx).is_some() {
                     let result = TransferResult::Done(outcome);
-                    self.finish(txn, &TransactionDone { result, replayed, replies, decision }, cx);
+                    self.finish(txn, &TransactionDone { result, replayed, replies, decision, waited_for: None }, cx);
                 }
             }
             TxnOutput::Denied { txn, attempt } => {
@@ -672,22 +677,4 @@ fn undecided(txn: &TxnId, open: &Txn) -> String {
 pub(super) fn home_generation(id: TxnId, cx: &Context<'_>) -> Option<ShardGeneration> {
     let home = cx.shared.map.ownership(cx.shared.locations.directory.shard_of(&cx.shared.map, id.first)?)?;
     (home.owner == cx.shared.me.group).then_some(home.generation)
-}
-
-/// Sends the `Prepare` of the current attempt to a participant.
-///
-/// # Panics
-/// If there is no current attempt.
-pub(super) fn send_prepare(id: TxnId, txn: &Txn, group: GroupId, cx: &mut Context<'_>) {
-    let current = txn.current.as_ref().expect("a `Prepare` belongs to an attempt");
-    let prepare = Prepare {
-        txn: id,
-        attempt: current.attempt,
-        age: txn.age,
-        participants: txn.participants.clone(),
-        action: txn.encoded.clone(),
-        by: txn.by.clone(),
-        deadline: current.deadline.since(cx.now),
-    };
-    cx.send(group, None, TxnMessage::Prepare(prepare));
 }

@@ -29,6 +29,9 @@ pub(super) struct AttemptState {
     /// Whether the `Begin` is applied and took effect.
     pub(super) begun: bool,
     pub(super) votes: SmallVec<[Option<VoteKind>; 3]>,
+    /// For an ordered attempt: the group whose vote it awaits, and those that it has not asked, the highest first.
+    pub(super) turn: Option<GroupId>,
+    pub(super) unasked: SmallVec<[GroupId; 4]>,
     /// The latest date and the greatest timestamp in the votes.
     pub(super) at: Moment,
     /// The replies from participants that have voted yes.
@@ -44,7 +47,7 @@ pub(super) struct AttemptState {
 /// The reason for aborting an attempt, which determines what happens next.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum AbortCause {
-    /// A group voted `die`, or preparing ended: retry if a client still waits.
+    /// A group was blocked, the id was in progress, or preparing ended: retry if a client still waits.
     Retry,
     /// A group does not own the data of the transaction.
     Moved,
@@ -61,12 +64,28 @@ impl AttemptState {
             attempt,
             begun: false,
             votes: smallvec![None; participants],
+            turn: None,
+            unasked: SmallVec::new(),
             at: Moment::default(),
             answers: Vec::new(),
             deadline,
             given_up: false,
             proposed: None,
         }
+    }
+
+    pub(super) fn has_asked(&self, group: GroupId) -> bool {
+        !self.unasked.contains(&group)
+    }
+
+    /// Whether a group has voted neither yes nor no.
+    pub(super) fn is_refused(&self) -> bool {
+        self.votes.iter().flatten().any(|vote| !matches!(vote, VoteKind::Yes | VoteKind::No(_)))
+    }
+
+    /// The subject for which a prepare has waited until its deadline.
+    pub(super) fn waited_for(&self) -> Option<u32> {
+        self.votes.iter().find_map(|vote| if let Some(VoteKind::TimedOut(index)) = vote { Some(*index) } else { None })
     }
 
     /// Records a vote; only the first one of a group counts. A later one can only differ if a copy of the `Prepare` was
@@ -97,8 +116,7 @@ impl AttemptState {
             Some(_) => {}
         }
 
-        let aborted = self.votes.iter().flatten().any(|vote| !matches!(vote, VoteKind::Yes | VoteKind::No(_)));
-        if aborted {
+        if self.is_refused() {
             return Some(Verdict::Abort);
         }
         self.given_up.then(|| self.verdict_at_deadline())
@@ -134,7 +152,7 @@ impl AttemptState {
             AbortCause::Denied
         } else if any(VoteKind::Moved) {
             AbortCause::Moved
-        } else if any(VoteKind::Expired) || any(VoteKind::AlreadyCommitted) {
+        } else if any(VoteKind::Expired) || any(VoteKind::AlreadyCommitted) || self.waited_for().is_some() {
             AbortCause::Busy
         } else {
             AbortCause::Retry
@@ -145,7 +163,6 @@ impl AttemptState {
 impl ServingCoordinator {
     /// Handles a vote of another group.
     pub(super) fn on_vote(&mut self, from: Address, vote: &Vote, cx: &mut Context<'_>) {
-        self.counter = self.counter.max(vote.counter);
         let Some(txn) = self.txns.get(&vote.txn).filter(|txn| txn.current.is_some()) else {
             return self.on_stray_vote(from, vote, cx);
         };
@@ -200,6 +217,7 @@ impl ServingCoordinator {
         current.vote(position, vote);
         current.at = current.at.latest(at);
         self.propose_decision(id);
+        self.ask_next_group(id, group, cx);
     }
 
     pub(super) fn propose_decision(&mut self, id: TxnId) {
@@ -259,7 +277,7 @@ mod tests {
     const YES: Option<VoteKind> = Some(VoteKind::Yes);
     const CLOSED: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::Closed)));
     const INSUFFICIENT_FUNDS: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
-    const DIE: Option<VoteKind> = Some(VoteKind::Die);
+    const BLOCKED: Option<VoteKind> = Some(VoteKind::Blocked);
 
     fn attempt_with(votes: &[Option<VoteKind>]) -> AttemptState {
         AttemptState { begun: true, votes: votes.into(), ..AttemptState::new(Attempt::default(), votes.len(), Time(0)) }
@@ -279,7 +297,7 @@ mod tests {
 
     #[test]
     fn nothing_is_decided_before_begin_is_applied() {
-        for votes in [[YES, YES], [CLOSED, YES], [YES, DIE]] {
+        for votes in [[YES, YES], [CLOSED, YES], [YES, BLOCKED]] {
             assert_eq!(AttemptState { begun: false, ..attempt_with(&votes) }.verdict(), None);
             assert_eq!(AttemptState { begun: false, given_up: true, ..attempt_with(&votes) }.verdict(), None);
         }
@@ -295,13 +313,15 @@ mod tests {
 
     #[test]
     fn what_is_no_vote_on_the_content_aborts_at_once() {
-        for vote in [VoteKind::Die, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted, VoteKind::Denied] {
+        for vote in
+            [VoteKind::Blocked, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted, VoteKind::Denied]
+        {
             assert_eq!(verdict(&[None, Some(vote)]), Some(Verdict::Abort));
             assert_eq!(verdict(&[Some(vote), None]), Some(Verdict::Abort));
             assert_eq!(verdict(&[Some(vote), YES]), Some(Verdict::Abort));
         }
-        assert_eq!(verdict(&[DIE, CLOSED]), Some(Verdict::Abort));
-        assert_eq!(verdict(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed.into())));
+        assert_eq!(verdict(&[BLOCKED, CLOSED]), Some(Verdict::Abort));
+        assert_eq!(verdict(&[CLOSED, BLOCKED]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
@@ -318,7 +338,7 @@ mod tests {
         let guarded = |votes: &[Option<VoteKind>]| attempt_with(votes).guarded_verdict();
         assert_eq!(guarded(&[CLOSED, None]), None);
         assert_eq!(guarded(&[CLOSED, stale, None]), Some(Verdict::Reject(conflict)));
-        assert_eq!(guarded(&[CLOSED, DIE]), Some(Verdict::Abort));
+        assert_eq!(guarded(&[CLOSED, BLOCKED]), Some(Verdict::Abort));
         assert_eq!(guarded(&[CLOSED, YES]), Some(Verdict::Reject(Reason::Closed.into())));
         assert_eq!(guarded(&[YES, YES]), Some(Verdict::Commit));
         let late = AttemptState { given_up: true, ..attempt_with(&[CLOSED, None]) };
@@ -329,7 +349,7 @@ mod tests {
     #[test]
     fn the_first_vote_of_a_group_counts() {
         let mut attempt = attempt_with(&[YES, None]);
-        attempt.vote(1, VoteKind::Die);
+        attempt.vote(1, VoteKind::Blocked);
         attempt.vote(1, VoteKind::Yes);
         assert_eq!(attempt.verdict(), Some(Verdict::Abort));
         assert_eq!(attempt.cause(), AbortCause::Retry);

@@ -30,7 +30,7 @@ use drachma_ledger::output::TxnOutput;
 use drachma_ledger::{Ledger, MoveExport};
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId,
     TransferId, TxnId,
 };
 use drachma_protocol::message::TxnMessage;
@@ -320,11 +320,18 @@ impl World {
         let txn = TxnId { id: TransferId(1), first: AccountId(11) };
         let attempt = Attempt { generation: ShardGeneration(1), home: GroupId(2), ..Attempt::default() };
         let participants = action.participants(&map());
-        let age = Age::default();
         let deadline = Span(1);
         let by = Grant::UNRESTRICTED;
         let command = if is_held {
-            Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by })
+            Command::Prepare(Prepare {
+                txn,
+                attempt,
+                is_ordered: true,
+                participants,
+                action: action.into(),
+                deadline,
+                by,
+            })
         } else {
             Command::Resolve(Resolve {
                 txn,

@@ -91,16 +91,14 @@ struct OpenAttempt {
 #[derive(Clone, Copy, Debug)]
 struct OwnVote {
     kind: VoteKind,
-    // The group's age counter.
-    counter: u64,
     at: Moment,
 }
 
 impl ServingParticipant {
     // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request.
-    fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
+    fn recover(&mut self, record: InDoubt, cx: &Context<'_>) {
         let InDoubt { txn, attempt, since, waiting, has_values } = record;
-        let vote = (!waiting).then_some(OwnVote { kind: VoteKind::Yes, counter, at: since });
+        let vote = (!waiting).then_some(OwnVote { kind: VoteKind::Yes, at: since });
         let before =
             self.insert((txn, attempt), OpenAttempt { vote, has_values, ..OpenAttempt::new(attempt.home, None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
@@ -155,13 +153,13 @@ impl ServingParticipant {
         if cx.shared.reserve.pressure().is_full() && !admit_to_reserve(&prepare, cx) {
             // An abort is always safe, so this vote needs no log entry. Silence would tie up capacity at the
             // coordinator that releases need.
-            let vote = Some(OwnVote { kind: VoteKind::Expired, counter: prepare.age.counter, at: Moment::default() });
+            let vote = Some(OwnVote { kind: VoteKind::Expired, at: Moment::default() });
             return OpenAttempt { vote, ..OpenAttempt::new(from.group, Some(from.node), cx) }.send_vote(key, cx);
         }
 
         // The vote is sent when this proposal is applied, not now: a new leader would not know of it yet.
         let entry = OpenAttempt::new(from.group, Some(from.node), cx);
-        let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, prepare.age, cx), else entry);
+        let entry = planted!(Bug::VotedOnReceipt => entry.voted(key, cx), else entry);
         self.insert(key, entry);
         self.proposals.push(Command::Prepare(prepare));
     }
@@ -324,27 +322,27 @@ impl ServingRole for ServingParticipant {
     const IGNORED: Event = Event::ParticipantIgnored;
 
     fn begin(serve: Serve, cx: &mut Context<'_>) -> ServingParticipant {
-        let Serve { counter, in_doubt, bundles, .. } = serve;
+        let Serve { in_doubt, bundles, .. } = serve;
         let mut serving =
             ServingParticipant { attempts: dense_map(cx.shared.limits.seed), ..ServingParticipant::default() };
         serving.bundles.recover(bundles, cx);
         for record in in_doubt {
-            serving.recover(record, counter, cx);
+            serving.recover(record, cx);
         }
         serving
     }
 
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
         match event {
-            TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home != cx.shared.me.group => {
+            TxnOutput::Voted { txn, attempt, vote, at, values } if attempt.home != cx.shared.me.group => {
                 let key = (txn, attempt);
                 if !self.attempts.contains_key(&key) {
                     self.insert(key, OpenAttempt::new(attempt.home, None, cx));
                 }
                 let Some(entry) = self.attempts.get_mut(&key) else { return };
-                entry.vote = Some(OwnVote { kind: vote, counter, at });
+                entry.vote = Some(OwnVote { kind: vote, at });
                 entry.has_values = !values.is_empty();
-                let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, counter, at, values };
+                let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, at, values };
                 cx.send(attempt.home, entry.node, TxnMessage::Vote(vote));
             }
             TxnOutput::Queued { txn, attempt } if attempt.home != cx.shared.me.group => {
@@ -471,11 +469,11 @@ impl OpenAttempt {
     // Sends the vote, if there is one and it contains no values, which are not stored.
     fn send_vote(&self, (txn, attempt): AttemptKey, cx: &mut Context<'_>) {
         if !self.has_values
-            && let Some(OwnVote { kind, counter, at }) = self.vote
+            && let Some(OwnVote { kind, at }) = self.vote
         {
             let group = cx.shared.me.group;
             let values = Vec::new();
-            let vote = Vote { txn, attempt, group, vote: kind, counter, at, values };
+            let vote = Vote { txn, attempt, group, vote: kind, at, values };
             cx.send(attempt.home, self.node, TxnMessage::Vote(vote));
         }
     }

@@ -1,6 +1,5 @@
 //! Functions for planted bugs of the participant. Not part of other builds.
 
-use drachma_protocol::ids::Age;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::command::Resolve;
 use drachma_protocol::message::txn::{Resolved, TxnMessage, VoteKind};
@@ -11,8 +10,8 @@ use crate::two_phase_commit::role::Context;
 
 impl OpenAttempt {
     /// Votes yes on an attempt whose `Prepare` is not applied.
-    pub(super) fn voted(mut self, key: AttemptKey, age: Age, cx: &mut Context<'_>) -> OpenAttempt {
-        self.vote = Some(OwnVote { kind: VoteKind::Yes, counter: age.counter, at: Moment::default() });
+    pub(super) fn voted(mut self, key: AttemptKey, cx: &mut Context<'_>) -> OpenAttempt {
+        self.vote = Some(OwnVote { kind: VoteKind::Yes, at: Moment::default() });
         self.send_vote(key, cx);
         self
     }

@@ -217,7 +217,6 @@ fn send_serve(ballot: Ballot, group: GroupId, ledger: &Ledger, effects: &mut Eff
         time: ledger.time(),
         date: ledger.date(),
         format_version: ledger.format_version(),
-        counter: ledger.view().age_counter(),
         map: ledger.view().map().clone(),
         coordinated: Vec::new(),
         in_doubt: Vec::new(),

@@ -144,8 +144,6 @@ pub struct Serve {
     pub time: LogTime,
     pub date: Date,
     pub format_version: u8,
-    /// The group's counter for the ages of transactions, which decide conflicts by wait-die.
-    pub counter: u64,
     /// The shard map according to the log: exact for the shards of this group.
     pub map: ShardMap,
     /// For the coordinator: transactions that the group coordinates.

@@ -86,7 +86,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
     let values = Vec::new();
     Some(match message {
         TxnMessage::Prepare(Prepare { txn, attempt, .. }) => {
-            TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, counter: 0, at, values })
+            TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, at, values })
         }
         TxnMessage::Bundle(Bundle { id, count, .. }) => {
             let refused = (0..count).map(|index| (index, BundleRefusal::Moved)).collect();

@@ -92,10 +92,12 @@
 //! Lost messages are replaced: the coordinator probes groups that owe it responses, and resends each `Prepare` and
 //! `Resolve` that they lack (`coordinator/probes.rs`). Votes are repeated from applied state. Participants
 //! inquire while a transaction is in doubt. A group that has a message never gets a copy. Preparing ends with
-//! the client's deadline, which travels as remaining time because the groups' clocks differ. The ledger prevents
-//! deadlocks by wait-die (Rosenkrantz, Stearns and Lewis 1978): an operation that may not wait votes `die`, and is
-//! retried with its original age, so it eventually becomes the oldest. Messages that relieve an overloaded system
-//! (decisions, acknowledgements, inquiries) are never refused.
+//! the client's deadline, which travels as remaining time because the groups' clocks differ. Messages that relieve an
+//! overloaded system (decisions, acknowledgements, inquiries) are never refused.
+//!
+//! An attempt only waits in a group while it holds nothing in a higher one, so there are no deadlocks. If the first
+//! attempt is blocked in a lower group, the second one asks the groups in ascending order (`coordinator/asking.rs`).
+//! Queues are in order of arrival, so without failures, moves and timeouts, two attempts suffice.
 //!
 //! While the groups involved have majorities, nothing stays reserved for longer than its deadline plus a failover.
 //! Without a majority it may have to.

@@ -236,7 +236,9 @@ scripts! {
     an_abort_is_sent_once_and_then_presumed,
     an_end_that_comes_to_nothing_is_tried_again,
     an_id_with_an_outcome_is_replayed,
-    die_is_tried_again_under_its_age_after_the_abort_is_applied,
+    a_retry_begins_after_the_abort_is_applied,
+    a_blocked_attempt_is_repeated_in_group_order,
+    a_new_leader_aborts_an_ordered_attempt_t3,
     expired_and_moved_are_no_answers,
     a_closed_home_has_aborted_what_is_still_in_doubt,
     a_closed_participant_has_acknowledged_and_votes_moved,
@@ -286,7 +288,7 @@ fn applied(command: Command) -> Vec<TxnOutput> {
     let voted = |txn, attempt| {
         let vote = VoteKind::Yes;
         let values = Vec::new();
-        TxnOutput::Voted { txn, attempt, vote, counter: 1, at: Moment::default(), values }
+        TxnOutput::Voted { txn, attempt, vote, at: Moment::default(), values }
     };
     match command {
         Command::Begin(Begin { txn, attempt, .. }) => vec![TxnOutput::Begun { txn, attempt }, voted(txn, attempt)],
@@ -382,12 +384,11 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     let txn = begin.txn;
     let attempt = begin.attempt;
     let vote = VoteKind::Yes;
-    let counter = 0;
     let at = Moment::default();
-    let voted = TxnOutput::Voted { txn, attempt, vote, counter, at, values: own };
+    let voted = TxnOutput::Voted { txn, attempt, vote, at, values: own };
     let own_vote = events(vec![TxnOutput::Begun { txn, attempt }, voted]);
     assert_eq!(proposals_after(&mut role, own_vote), [], "the other group must vote");
-    let vote = Vote { txn, attempt, group: GroupId(2), vote, counter, at, values: other };
+    let vote = Vote { txn, attempt, group: GroupId(2), vote, at, values: other };
     let other_vote = Input::Message { from: PARTICIPANT, message: Message::Txn(TxnMessage::Vote(vote)) };
     match &proposals_after(&mut role, other_vote)[..] {
         [Command::Decide(decide)] => decide.verdict,

@@ -19,6 +19,9 @@ pub enum Error {
     /// Not final: a payment may have committed, or may still do so. Repeat it under the same name, or cancel it. The
     /// status is `Unavailable` or `Unknown`.
     Unknown(Status),
+    /// Not final, like `Unknown`: the payment waited behind other transactions until its deadline. Contains what it
+    /// waited for, such as `account 7` or `key stock/12`.
+    Contended(String),
 }
 
 /// Why a request was refused.
@@ -158,6 +161,9 @@ impl fmt::Display for Error {
             ),
             Error::Refused(Refusal { field: Some(field), detail, .. }) => write!(f, "{field}: {detail}"),
             Error::Refused(refusal) => f.write_str(&refusal.detail),
+            Error::Contended(subject) => {
+                write!(f, "no final answer: it waited for {subject} until its deadline. Repeat the same request")
+            }
             Error::Unknown(status) => {
                 write!(f, "no final answer ({}). Repeat the same request, or cancel a payment", status.name())
             }

@@ -203,6 +203,8 @@ pub(crate) struct PriorAttempts {
     pub(crate) attempts: u32,
     /// Whether one of them may have taken effect. If so, a later denial does not prove that the request has failed.
     pub(crate) is_in_doubt: bool,
+    /// As in [`TransactionDone`].
+    pub(crate) waited_for: Option<u32>,
 }
 
 /// The attempts of a command that has ended.
@@ -218,16 +220,17 @@ impl Attempts {
     /// The reply for a request with this result. It has an answer if that is an outcome or a denial.
     fn reply<T: Batchable>(&self, done: TransactionDone) -> BatchedAnswer<T::Answer> {
         let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
+        let waited_for = done.waited_for;
         let is_denied = done.result == TransferResult::Denied;
         let answer =
             if is_denied { Some(T::without_outcome(Status::Denied, self.count)) } else { T::answer(done, self.count) };
         let other_attempts = is_denied.then(|| Arc::clone(&self.other_attempts));
-        BatchedAnswer { answer, other_attempts, sent: PriorAttempts { attempts: self.count, is_in_doubt } }
+        BatchedAnswer { answer, other_attempts, sent: PriorAttempts { attempts: self.count, is_in_doubt, waited_for } }
     }
 
     /// The reply for a request without a result.
     fn unknown<A>(&self) -> BatchedAnswer<A> {
-        let sent = PriorAttempts { attempts: self.count, is_in_doubt: self.count > 0 };
+        let sent = PriorAttempts { attempts: self.count, is_in_doubt: self.count > 0, waited_for: None };
         BatchedAnswer { answer: None, other_attempts: None, sent }
     }
 }
@@ -456,13 +459,13 @@ pub(crate) async fn execute_batched<T: Batchable>(
         }
         Some(Ok(BatchedAnswer { answer, sent, .. })) => (answer, sent),
         // The task that executed its command has ended.
-        Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true }),
+        Some(Err(_)) => (None, PriorAttempts { attempts: 1, is_in_doubt: true, waited_for: None }),
         // The deadline has passed. A request that can still be withdrawn was never sent.
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (
                 Some(T::without_outcome(status(&inner.router, &lane.groups()), attempts)),
-                PriorAttempts { attempts, is_in_doubt: attempts > 0 },
+                PriorAttempts { attempts, is_in_doubt: attempts > 0, waited_for: None },
             )
         }
     }

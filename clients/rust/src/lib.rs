@@ -346,6 +346,9 @@ pub struct TransactionAnswer {
     pub replies: Option<Vec<Reply>>,
     /// For a named transaction with an outcome: the decision, the same in every repeat. `None` after an `id_conflict`.
     pub decision: Option<drachma_protocol::model::Decision>,
+    /// Without an outcome: the account or key for which an attempt has waited until its deadline, as an index into the
+    /// transaction's [subjects](Transaction::subjects).
+    pub waited_for: Option<u32>,
     /// How often the request was put on a connection.
     pub attempts: u32,
 }

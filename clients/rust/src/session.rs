@@ -297,7 +297,7 @@ impl Session {
         loop {
             match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
-                    let TransactionDone { result, replayed, replies, decision } = match done.result {
+                    let TransactionDone { result, replayed, replies, decision, .. } = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
                             return Some(WithLevel {
                                 answer: TransactionAnswer::without_outcome(Status::Accepted),
@@ -314,8 +314,14 @@ impl Session {
                     match result {
                         TransferResult::Done(outcome) => {
                             self.record_position(group, done.slot, shards.iter().copied());
-                            let answer =
-                                TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
+                            let answer = TransactionAnswer {
+                                status: outcome.into(),
+                                replayed,
+                                replies,
+                                decision,
+                                waited_for: None,
+                                attempts: 0,
+                            };
                             return Some(WithLevel { answer, level_met: done.level_met || level != Level::All });
                         }
                         TransferResult::Moved => return None,

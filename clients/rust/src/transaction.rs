@@ -175,7 +175,7 @@ async fn execute_unbatched(
         let count = 1;
         let call = |deadline| Call::Command(ClientCommand { kind, deadline, epoch, count, body: body.clone() });
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
-        let ended = send_until_final(&mut retries, group, &call).await;
+        let ended = send_until_final(&mut retries, group, &call, sent.waited_for).await;
         attempts += retries.attempts();
         let Some(ended) = ended else {
             had_no_effect &= retries.all_refused();
@@ -213,6 +213,7 @@ async fn send_until_final(
     retries: &mut RetryLoop<'_>,
     group: GroupId,
     call: &(impl Fn(drachma_protocol::time::Span) -> Call + Sync),
+    mut waited_for: Option<u32>,
 ) -> Option<TransactionAnswer> {
     let mut unavailable = false;
     loop {
@@ -226,6 +227,7 @@ async fn send_until_final(
                 TransferResult::Denied => return Some(TransactionAnswer::without_outcome(Status::Denied)),
                 TransferResult::Retry => {
                     unavailable = false;
+                    waited_for = done.waited_for.or(waited_for);
                     retries.count_refusal();
                     retries.retry_after_handover();
                 }
@@ -247,7 +249,7 @@ async fn send_until_final(
             AttemptResult::Refused(_) => retries.retry(),
             AttemptResult::GaveUp => {
                 let status = if unavailable { Status::Unavailable } else { retries.status() };
-                return Some(TransactionAnswer::without_outcome(status));
+                return Some(TransactionAnswer { waited_for, ..TransactionAnswer::without_outcome(status) });
             }
         }
     }
@@ -256,11 +258,11 @@ async fn send_until_final(
 impl TransactionAnswer {
     fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
         let TransactionDone { replayed, replies, decision, .. } = done;
-        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 }
+        TransactionAnswer { status: outcome.into(), replayed, replies, decision, waited_for: None, attempts: 0 }
     }
 
     pub(crate) fn without_outcome(status: Status) -> TransactionAnswer {
-        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0 }
+        TransactionAnswer { status, replayed: false, replies: None, decision: None, waited_for: None, attempts: 0 }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {

@@ -56,7 +56,7 @@ async fn answer(books: &Books, line: &Value) -> Value {
         Error::Rejected(receipt) => receipt_json(&receipt),
         Error::Conflict(_) => json!({"outcome": "conflict"}),
         Error::Refused(refusal) => json!({"outcome": "refused", "code": refusal.code.name()}),
-        Error::Unknown(_) => json!({"outcome": "unknown"}),
+        Error::Unknown(_) | Error::Contended(_) => json!({"outcome": "unknown"}),
     })
 }
 

@@ -17,35 +17,77 @@
 //!   another check.
 //! - A transaction that reads an account takes a shared lock. It reads only when no write is in doubt there, and no
 //!   write is granted until it ends. So the value is still current when it commits.
+//! - A condition on a balance takes no lock, but sets a [floor](super::bounds) that later grants keep.
 //! - An account's `busy` flag is set exactly if the account has an entry here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
-use std::ops::Bound;
 
 use drachma_protocol::model::{AccountControls, Flags, Reason};
 use drachma_protocol::planted::planted;
 
 use super::Admissibility;
-use super::lock_set::{AccountEffect, AccountEffects, NetChange};
-use super::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
-use crate::collections::small_map::SmallMap;
+use super::bounds::{Bound, Floors, NetChanges};
+use super::lock_set::{AccountEffect, AccountEffects, LockSet, NetChange};
+use super::order::{Obstacle, QueuePosition, Turn, WaitPoint};
+use super::wide::Wide;
 use crate::collections::table::Table;
 use crate::section::InvalidRow;
 use crate::shards::accounts::AccountRow;
 use crate::shards::{AccountRef, Shards, controls};
 
 const WAS_HELD: &str = "a released effect was held";
+const HAS_EFFECT: &str = "an account with a bound has an effect";
 const NO_OVERFLOW: &str = "a granted effect cannot overflow the in-doubt sums";
 
-/// What a waiting operation needs from an account.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WaitingClaim {
-    pub(crate) txn_age: TxnAge,
-    /// The headroom that it needs for debits.
-    pub(crate) debit: u128,
-    /// The headroom that it needs for credits.
-    pub(crate) credit: u128,
+/// The headroom that waiting operations need under one of an account's balance rules.
+#[derive(Clone, Default)]
+struct HeadroomClaims {
+    amounts: BTreeMap<QueuePosition, u128>,
+    total: Wide,
+}
+
+impl HeadroomClaims {
+    fn insert(&mut self, position: QueuePosition, amount: u128) {
+        if amount > 0 {
+            self.amounts.insert(position, amount);
+            self.total = self.total + amount.into();
+        }
+    }
+
+    fn remove(&mut self, position: QueuePosition) {
+        self.total = self.total - self.amounts.remove(&position).unwrap_or(0).into();
+    }
+
+    /// Whether the operations before `position` need more than `spare`.
+    fn exceed(&self, position: QueuePosition, spare: u128) -> bool {
+        let all_exceed = self.total > spare.into();
+        if !all_exceed || position == QueuePosition::BACK {
+            return all_exceed;
+        }
+        self.amounts.range(..position).try_fold(spare, |left, (_, amount)| left.checked_sub(*amount)).is_none()
+    }
+}
+
+/// What the waiting operations need from an account.
+#[derive(Clone, Default)]
+struct AccountClaims {
+    count: usize,
+    debits: HeadroomClaims,
+    credits: HeadroomClaims,
+    /// Those that change the account.
+    writers: BTreeSet<QueuePosition>,
+    /// Those that need an account with nothing in doubt: reads, closings, openings and updates.
+    quiescent: BTreeSet<QueuePosition>,
+}
+
+impl AccountClaims {
+    /// Whether reserving an effect would keep an operation before `position` from locking or changing the account. That
+    /// operation would starve on a busy account.
+    fn conflict_with(&self, effect: &AccountEffect, position: QueuePosition) -> bool {
+        let is_ahead = |waiting: &BTreeSet<QueuePosition>| waiting.first().is_some_and(|first| *first < position);
+        (!effect.only_reads() && is_ahead(&self.quiescent)) || (effect.needs_quiescence() && is_ahead(&self.writers))
+    }
 }
 
 /// Sums of in-doubt amounts: gross, and net of each operation's own opposite amounts. Overflow checks use the gross
@@ -54,15 +96,12 @@ pub(crate) struct WaitingClaim {
 struct InDoubtSums {
     debits: u128,
     credits: u128,
-    debit_nets: NetChange,
-    credit_nets: NetChange,
+    nets: NetChanges,
 }
 
 impl InDoubtSums {
     fn of(effect: &AccountEffect) -> InDoubtSums {
-        let debit_nets = effect.debit_net();
-        let credit_nets = effect.credit_net();
-        InDoubtSums { debits: effect.debit.grows, credits: effect.credit.grows, debit_nets, credit_nets }
+        InDoubtSums { debits: effect.debit.grows, credits: effect.credit.grows, nets: NetChanges::of(effect) }
     }
 
     /// The sum of both; `None` if it does not fit.
@@ -70,16 +109,14 @@ impl InDoubtSums {
         Some(InDoubtSums {
             debits: self.debits.checked_add(other.debits)?,
             credits: self.credits.checked_add(other.credits)?,
-            debit_nets: self.debit_nets.checked_add(other.debit_nets)?,
-            credit_nets: self.credit_nets.checked_add(other.credit_nets)?,
+            nets: self.nets.checked_add(other.nets)?,
         })
     }
 
     fn sub(&mut self, other: InDoubtSums) {
         self.debits = self.debits.checked_sub(other.debits).expect(WAS_HELD);
         self.credits = self.credits.checked_sub(other.credits).expect(WAS_HELD);
-        self.debit_nets.sub(other.debit_nets);
-        self.credit_nets.sub(other.credit_nets);
+        self.nets.sub(other.nets);
     }
 }
 
@@ -91,16 +128,13 @@ struct PlainSums {
     credits: u128,
 }
 
-/// An account with in-doubt or waiting operations. Most have only bundled transfers or a single payment, so everything
+/// An account with in-doubt or waiting operations. Most have only plain transfers, so everything
 /// else is boxed, and an entry fits in one cache line with its key.
 #[derive(Clone, Default)]
 pub(crate) struct AccountInDoubt {
-    // The effects of the transfers in bundles and of `payment`: their amounts on each side, and their number.
+    // The plain effects: their amounts on each side, and their number.
     plain_sums: PlainSums,
     plain: usize,
-    /// The age of one prepared transaction with a plain effect. No result depends on which one it is, so that may
-    /// differ between replicas.
-    payment: Option<Box<TxnAge>>,
     others: Option<Box<OtherOperations>>,
 }
 
@@ -110,8 +144,8 @@ const _: () = assert!(size_of::<(AccountRef, AccountInDoubt)>() <= 64);
 #[derive(Clone, Default)]
 struct OtherOperations {
     sums: InDoubtSums,
-    /// The transactions prepared here, oldest first.
-    prepared: SmallMap<TxnAge, ()>,
+    /// The number of transactions prepared here whose effect is not plain.
+    prepared: usize,
     /// The number of prepared transactions that change the account.
     writers: usize,
     /// The number of in-doubt transactions that read the account.
@@ -120,10 +154,9 @@ struct OtherOperations {
     reconfigurations: usize,
     /// The number of in-doubt transactions that update the account.
     updates: usize,
-    /// The operations waiting here, in queue order.
-    claims: BTreeMap<QueuePosition, WaitingClaim>,
-    /// The waiting operations that need an account with nothing in doubt: reads, closings, openings and updates.
-    waiting_for_quiescence: BTreeSet<TxnAge>,
+    floors: Floors,
+    /// `None` if no waiting operation needs the account.
+    claims: Option<Box<AccountClaims>>,
 }
 
 impl AccountInDoubt {
@@ -139,9 +172,9 @@ impl AccountInDoubt {
 
     fn sums(&self) -> InDoubtSums {
         let PlainSums { debits, credits } = self.plain_sums;
-        let nets = |takes, grants| NetChange { takes, frees: 0, grants };
-        let plain =
-            InDoubtSums { debits, credits, debit_nets: nets(debits, credits), credit_nets: nets(credits, debits) };
+        let debit = NetChange { takes: debits, frees: 0, grants: credits };
+        let credit = NetChange { takes: credits, frees: 0, grants: debits };
+        let plain = InDoubtSums { debits, credits, nets: NetChanges { debit, credit, balance: debit } };
         self.others.as_ref().map_or(plain, |others| plain.checked_add(others.sums).expect(NO_OVERFLOW))
     }
 
@@ -159,25 +192,17 @@ impl AccountInDoubt {
         self.plain = self.plain.checked_sub(1).expect(WAS_HELD);
     }
 
-    fn is_prepared(&self, txn_age: TxnAge) -> bool {
-        self.payment.as_deref() == Some(&txn_age) || self.has(|others| others.prepared.get(&txn_age).is_some())
-    }
-
-    fn all_prepared_younger(&self, txn_age: TxnAge) -> bool {
-        let oldest_other = self.others.as_ref().and_then(|others| others.prepared.iter().next());
-        self.payment.as_deref().is_none_or(|payment| txn_age < *payment)
-            && oldest_other.is_none_or(|(oldest, ())| txn_age < *oldest)
+    fn claims(&self) -> Option<&AccountClaims> {
+        self.others.as_ref()?.claims.as_deref()
     }
 
     /// Adds the effect of a transaction that has voted yes.
-    fn hold(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
-        assert!(!self.is_prepared(txn_age), "a transaction is prepared only once at an account");
-        if self.payment.is_none() && effect.is_plain() {
-            self.payment = Some(Box::new(txn_age));
+    fn hold(&mut self, effect: &AccountEffect) {
+        if effect.is_plain() {
             return self.add_plain(effect);
         }
         self.change_others(|others| {
-            others.prepared.insert(txn_age, ());
+            others.prepared += 1;
             others.sums = others.sums.checked_add(InDoubtSums::of(effect)).expect(NO_OVERFLOW);
             others.writers += usize::from(effect.writes());
             others.readers += usize::from(effect.read);
@@ -186,13 +211,12 @@ impl AccountInDoubt {
         });
     }
 
-    fn release(&mut self, effect: &AccountEffect, txn_age: TxnAge) {
-        if self.payment.as_deref() == Some(&txn_age) {
-            self.payment = None;
+    fn release(&mut self, effect: &AccountEffect) {
+        if effect.is_plain() {
             return self.remove_plain(effect);
         }
         self.change_others(|others| {
-            others.prepared.remove(&txn_age).expect(WAS_HELD);
+            others.prepared = others.prepared.checked_sub(1).expect(WAS_HELD);
             others.sums.sub(InDoubtSums::of(effect));
             others.writers = others.writers.checked_sub(usize::from(effect.writes())).expect(WAS_HELD);
             others.readers = others.readers.checked_sub(usize::from(effect.read)).expect(WAS_HELD);
@@ -206,16 +230,10 @@ impl AccountInDoubt {
     fn change_others(&mut self, change: impl FnOnce(&mut OtherOperations)) {
         let others = self.others.get_or_insert_default();
         change(others);
-        if others.prepared.is_empty() && others.claims.is_empty() {
-            let counts = [
-                others.writers,
-                others.readers,
-                others.reconfigurations,
-                others.updates,
-                others.waiting_for_quiescence.len(),
-            ];
+        if others.prepared == 0 && others.claims.is_none() && others.floors.is_empty() {
+            let counts = [others.writers, others.readers, others.reconfigurations, others.updates];
             assert!(
-                others.sums == InDoubtSums::default() && counts == [0; 5],
+                others.sums == InDoubtSums::default() && counts == [0; 4],
                 "no effect is in doubt without a transaction"
             );
             self.others = None;
@@ -224,48 +242,6 @@ impl AccountInDoubt {
 
     fn is_empty(&self) -> bool {
         self.plain == 0 && self.others.is_none()
-    }
-
-    /// The first waiting operation after `after`, or the first of all.
-    pub(crate) fn next_claim(&self, after: Option<QueuePosition>) -> Option<QueuePosition> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.others.as_ref()?.claims.range((from, Bound::Unbounded)).next().map(|(key, _)| *key)
-    }
-}
-
-impl OtherOperations {
-    /// Whether an older read, closing or opening waits here. Prepares may not overtake it, or it would starve on a busy
-    /// account.
-    fn has_older_read(&self, txn_age: TxnAge) -> bool {
-        self.waiting_for_quiescence.first().is_some_and(|oldest| *oldest < txn_age)
-    }
-
-    /// Whether all waiting operations here are younger than `txn_age`, so that a prepare may wait for them. Waiting
-    /// prepares are queued so that the last one is the oldest; operations of this group are ordered by age.
-    fn all_waiting_younger(&self, txn_age: TxnAge) -> bool {
-        let local = QueuePosition { class: PriorityClass::Local, arrival: 0 };
-        let oldest_prepare = self.claims.range(..local).next_back().map(|(_, claim)| claim.txn_age);
-        let oldest_local = self.claims.range(local..).next().map(|(_, claim)| claim.txn_age);
-        oldest_prepare.is_none_or(|other| txn_age < other) && oldest_local.is_none_or(|other| txn_age < other)
-    }
-
-    /// Whether the operations ahead need more than `spare`.
-    fn ahead_exceeds(&self, ahead: WaitersAhead, spare: u128, amount: impl Fn(&WaitingClaim) -> u128) -> bool {
-        let mut sum: u128 = 0;
-        for (key, claim) in &self.claims {
-            match ahead {
-                WaitersAhead::Before(own) if *key >= own => return false,
-                // Operations of this group wait in order of age, so all later ones are younger, too.
-                WaitersAhead::Older(txn_age) if key.class == PriorityClass::Local && claim.txn_age > txn_age => {
-                    return false;
-                }
-                _ => sum = sum.saturating_add(amount(claim)),
-            }
-            if sum > spare {
-                return true;
-            }
-        }
-        false
     }
 }
 
@@ -325,28 +301,29 @@ fn reject_by_controls(busy: Option<&AccountInDoubt>, reason: Reason) -> Admissib
     }
 }
 
-/// Checks an effect against the account's balance rules. It must leave enough headroom for the operations `ahead`, so
-/// that small debits cannot starve a large one.
+/// Checks an effect against the account's balance rules. It must leave enough headroom for the operations before
+/// `position`, so that small debits cannot starve a large one.
 fn check_balance_rules(
     account: &AccountRow,
     controls: &AccountControls,
     busy: Option<&AccountInDoubt>,
     effect: &AccountEffect,
-    ahead: WaitersAhead,
+    position: QueuePosition,
 ) -> Admissibility {
+    let claims = || busy.and_then(AccountInDoubt::claims);
     let mut fit = Admissibility::Now;
 
     // Only an effect that takes headroom is checked, so that an overdrawn account can still be topped up.
     let takes = || planted!(Bug::FloorBindsCredits => effect.writes(), else effect.debit_net().takes > 0);
     if account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) && takes() && !effect.forced {
         let used = account.balances.debits_posted.saturating_add(account.balances.debits_pending);
-        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().debit_nets);
+        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().nets.debit);
         let granted = account.balances.credits_posted.saturating_add(controls.overdraft_limit);
         match remaining_headroom(used, granted, doubt, effect.debit_net().takes) {
             Err(()) => return reject_by_controls(busy, Reason::ExceedsCredits),
             Ok(None) => fit = Admissibility::Later,
             Ok(Some(spare)) => {
-                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.debit))) {
+                if claims().is_some_and(|claims| claims.debits.exceed(position, spare)) {
                     fit = Admissibility::Later;
                 }
             }
@@ -355,13 +332,12 @@ fn check_balance_rules(
 
     if account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) && effect.credit_net().takes > 0 {
         let used = account.balances.credits_posted.saturating_add(account.balances.credits_pending);
-        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().credit_nets);
+        let doubt = busy.map_or_else(NetChange::default, |busy| busy.sums().nets.credit);
         match remaining_headroom(used, account.balances.debits_posted, doubt, effect.credit_net().takes) {
             Err(()) => return Admissibility::Never(Reason::ExceedsDebits),
             Ok(None) => fit = Admissibility::Later,
             Ok(Some(spare)) => {
-                if busy.is_some_and(|busy| busy.has(|others| others.ahead_exceeds(ahead, spare, |claim| claim.credit)))
-                {
+                if claims().is_some_and(|claims| claims.credits.exceed(position, spare)) {
                     fit = Admissibility::Later;
                 }
             }
@@ -370,19 +346,28 @@ fn check_balance_rules(
     fit
 }
 
-/// Whether the account's balance rules limit an effect. If so, it queues there.
-fn is_limited(account: &AccountRow, effect: &AccountEffect) -> bool {
-    (effect.debit_net().takes > 0 && account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS))
-        || (effect.credit_net().takes > 0 && account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS))
-}
-
-/// Whether a lock blocks an effect: it needs an account with nothing in doubt; or it changes the account, which is
-/// being read, closed, opened or updated.
-fn is_locked(busy: Option<&AccountInDoubt>, effect: &AccountEffect) -> bool {
-    busy.is_some_and(|busy| {
-        (effect.needs_quiescence() && busy.in_doubt())
-            || busy.has(|others| (others.readers > 0 || others.reconfigurations > 0) && effect.writes())
-    })
+/// The lock that blocks an effect, if any: it needs an account with nothing in doubt; or it changes an account that is
+/// being read, closed, opened or updated; or an earlier operation waits for a conflicting lock. A floor counts as
+/// a lock for the changes that could break it.
+#[inline]
+fn lock_conflict(
+    row: &AccountRow,
+    busy: Option<&AccountInDoubt>,
+    effect: &AccountEffect,
+    turn: Turn,
+) -> Option<Obstacle> {
+    let busy = busy?;
+    if effect.needs_quiescence() && busy.in_doubt() {
+        return Some(Obstacle::InDoubt);
+    }
+    let others = busy.others.as_deref()?;
+    let is_held = (others.readers > 0 || others.reconfigurations > 0) && effect.writes();
+    let is_claimed = turn.reserves && busy.claims().is_some_and(|claims| claims.conflict_with(effect, turn.position));
+    if is_held || is_claimed {
+        return Some(Obstacle::Locked);
+    }
+    let keeps_floors = others.floors.is_empty() || others.floors.allow(row, &busy.sums().nets, effect);
+    planted!(Bug::FloorsNotKept => false, else !keeps_floors).then_some(Obstacle::Bound)
 }
 
 /// Whether the account is closed or frozen to an effect. `Later` if something in doubt may change that.
@@ -413,13 +398,13 @@ fn run_checks(
     row: &AccountRow,
     busy: Option<&AccountInDoubt>,
     effect: &AccountEffect,
-    ahead: WaitersAhead,
+    position: QueuePosition,
 ) -> [Admissibility; 3] {
     let controls = controls::of(shards, effect.place, row);
     [
         check_open(row, &controls, busy, effect),
         check_overflow(row, busy, effect),
-        check_balance_rules(row, &controls, busy, effect, ahead),
+        check_balance_rules(row, &controls, busy, effect, position),
     ]
 }
 
@@ -429,7 +414,7 @@ pub(crate) fn check_new_account(new: &AccountRow, effect: &AccountEffect) -> Opt
     let fits = [
         check_open(new, controls, None, effect),
         check_overflow(new, None, effect),
-        check_balance_rules(new, controls, None, effect, WaitersAhead::All),
+        check_balance_rules(new, controls, None, effect, QueuePosition::BACK),
     ];
     fits.into_iter().find_map(|fit| match fit {
         Admissibility::Never(reason) => Some(reason),
@@ -459,10 +444,6 @@ impl InDoubtEffects {
         if row.busy { self.busy.get(&place) } else { None }
     }
 
-    fn others(&self, shards: &Shards, place: AccountRef) -> Option<&OtherOperations> {
-        self.at(shards, place)?.others.as_deref()
-    }
-
     fn at_mut(&mut self, shards: &mut Shards, place: AccountRef) -> &mut AccountInDoubt {
         shards.row_mut(place).busy = true;
         self.busy.or_default(place)
@@ -486,17 +467,17 @@ impl InDoubtEffects {
 
     /// Decides whether an operation can proceed. Among several reasons to reject it, a closed or frozen account comes
     /// first, then an overflow, then a balance rule. Ties go to the first account.
-    pub(crate) fn decide(&self, shards: &Shards, effects: &AccountEffects, ahead: WaitersAhead) -> Admissibility {
+    pub(crate) fn decide(&self, shards: &Shards, effects: &AccountEffects, turn: Turn) -> Admissibility {
         let mut all = Admissibility::Now;
         // One reason per check. Checks take precedence in order, whichever account they fail on.
         let mut refused: [Option<Reason>; 3] = [None; 3];
         for effect in effects.as_slice() {
             let row = shards.row(effect.place);
             let busy = self.of(row, effect.place);
-            if is_locked(busy, effect) {
+            if lock_conflict(row, busy, effect, turn).is_some() {
                 all = Admissibility::Later;
             }
-            for (refused, fit) in refused.iter_mut().zip(run_checks(shards, row, busy, effect, ahead)) {
+            for (refused, fit) in refused.iter_mut().zip(run_checks(shards, row, busy, effect, turn.position)) {
                 match fit {
                     Admissibility::Now => {}
                     Admissibility::Later => all = Admissibility::Later,
@@ -507,52 +488,53 @@ impl InDoubtEffects {
         refused.into_iter().flatten().next().map_or(all, Admissibility::Never)
     }
 
-    /// The accounts at which a waiting operation must be reconsidered after a change: those where a rule limits it, or
-    /// where only in-doubt amounts could cause an overflow. Accounts that merely receive are excluded, so that their
-    /// traffic does not wake it.
-    pub(crate) fn blocking_effects(&self, shards: &Shards, effects: &AccountEffects) -> AccountEffects {
-        let mut found = AccountEffects::default();
-        for effect in effects.as_slice() {
-            let account = shards.row(effect.place);
-            let busy = self.at(shards, effect.place);
-            let may_overflow = check_overflow(account, busy, effect) != Admissibility::Now;
-            if may_overflow || effect.needs_quiescence() || is_locked(busy, effect) || is_limited(account, effect) {
-                found.push(*effect);
-            }
+    /// The first point at which [`InDoubtEffects::decide`] makes an operation wait.
+    pub(crate) fn conflict(&self, shards: &Shards, effects: &AccountEffects, turn: Turn) -> Option<WaitPoint> {
+        effects.as_slice().iter().find_map(|effect| {
+            let row = shards.row(effect.place);
+            let busy = self.of(row, effect.place);
+            let lacks_headroom = run_checks(shards, row, busy, effect, turn.position).contains(&Admissibility::Later);
+            let obstacle = lock_conflict(row, busy, effect, turn).or(lacks_headroom.then_some(Obstacle::Headroom))?;
+            Some(WaitPoint::Account(effect.place, obstacle))
+        })
+    }
+
+    /// The first account at which the transactions in doubt could still decide a condition either way.
+    pub(crate) fn unsettled(&self, shards: &Shards, bounds: &[Bound]) -> Option<WaitPoint> {
+        let is_unsettled = |bound: &&Bound| {
+            let row = shards.row(bound.place);
+            self.of(row, bound.place).is_some_and(|busy| !bound.is_settled(row, &busy.sums().nets))
+        };
+        let bound = planted!(Bug::ConditionIgnoresDoubt => None, else bounds.iter().find(is_unsettled))?;
+        Some(WaitPoint::Account(bound.place, Obstacle::Bound))
+    }
+
+    /// Sets the floors of a transaction that has voted yes.
+    pub(crate) fn set_floors(&mut self, shards: &mut Shards, needs: &LockSet) {
+        for bound in &needs.bounds {
+            let floor = bound.floor(shards.row(bound.place), needs.effect_on(bound.place).expect(HAS_EFFECT));
+            self.change(shards, bound.place, |others| others.floors.insert(floor));
         }
-        found
     }
 
-    /// Whether an older read, closing or opening waits at one of the prepare's accounts.
-    pub(crate) fn read_is_ahead(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
-        let mut writes = effects.as_slice().iter().filter(|effect| effect.writes());
-        writes.any(|effect| self.others(shards, effect.place).is_some_and(|busy| busy.has_older_read(txn_age)))
-    }
-
-    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
-    pub(crate) fn may_wait(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
-        let mut others = effects.as_slice().iter().filter_map(|effect| self.others(shards, effect.place));
-        self.may_keep_waiting(shards, effects, txn_age) && others.all(|others| others.all_waiting_younger(txn_age))
-    }
-
-    /// Whether a waiting prepare is still older than everything prepared since it began to wait, so that it may keep
-    /// waiting.
-    pub(crate) fn may_keep_waiting(&self, shards: &Shards, effects: &AccountEffects, txn_age: TxnAge) -> bool {
-        let mut busy = effects.as_slice().iter().filter_map(|effect| self.at(shards, effect.place));
-        busy.all(|busy| busy.all_prepared_younger(txn_age))
+    pub(crate) fn lift_floors(&mut self, shards: &mut Shards, needs: &LockSet) {
+        for bound in &needs.bounds {
+            let floor = bound.floor(shards.row(bound.place), needs.effect_on(bound.place).expect(HAS_EFFECT));
+            self.change(shards, bound.place, |others| others.floors.remove(floor));
+        }
     }
 
     /// Adds the effects of a transaction that has voted yes.
-    pub(crate) fn hold(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
+    pub(crate) fn hold(&mut self, shards: &mut Shards, effects: &AccountEffects) {
         for effect in effects.as_slice() {
-            self.at_mut(shards, effect.place).hold(effect, txn_age);
+            self.at_mut(shards, effect.place).hold(effect);
         }
     }
 
-    pub(crate) fn release(&mut self, shards: &mut Shards, effects: &AccountEffects, txn_age: TxnAge) {
+    pub(crate) fn release(&mut self, shards: &mut Shards, effects: &AccountEffects) {
         for effect in effects.as_slice() {
             let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
-            busy.release(effect, txn_age);
+            busy.release(effect);
             if busy.is_empty() {
                 self.remove(shards, effect.place);
             }
@@ -564,12 +546,10 @@ impl InDoubtEffects {
     pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Admissibility {
         let row = shards.row(effect.place);
         let known = self.of(row, effect.place);
-        if is_locked(known, effect)
-            || known.is_some_and(|busy| busy.has(|others| !others.waiting_for_quiescence.is_empty()))
-        {
+        if lock_conflict(row, known, effect, Turn::PREPARE).is_some() {
             return Admissibility::Later;
         }
-        let fits = run_checks(shards, row, known, effect, WaitersAhead::All);
+        let fits = run_checks(shards, row, known, effect, QueuePosition::BACK);
         let refused = fits.iter().find(|fit| matches!(fit, Admissibility::Never(_)));
         if let Some(fit) = refused.or_else(|| fits.iter().find(|fit| **fit == Admissibility::Later)) {
             return *fit;
@@ -586,11 +566,8 @@ impl InDoubtEffects {
         let entries = places.iter().filter_map(|place| self.busy.get(place));
         for busy in entries {
             black_box(busy.plain);
-            if let Some(payment) = &busy.payment {
-                black_box(**payment);
-            }
             if let Some(others) = &busy.others {
-                black_box((others.sums, others.prepared.is_empty(), others.writers));
+                black_box((others.sums, others.prepared, others.writers));
             }
         }
     }
@@ -599,7 +576,7 @@ impl InDoubtEffects {
     pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> bool {
         let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
         busy.remove_plain(effect);
-        let is_awaited = busy.has(|others| !others.claims.is_empty());
+        let is_awaited = busy.claims().is_some();
         if busy.is_empty() {
             self.remove(shards, effect.place);
         }
@@ -607,40 +584,30 @@ impl InDoubtEffects {
     }
 
     /// Adds an operation that waits at the accounts of `effects`.
-    pub(crate) fn claim(
-        &mut self,
-        shards: &mut Shards,
-        position: QueuePosition,
-        txn_age: TxnAge,
-        effects: &AccountEffects,
-    ) {
+    pub(crate) fn claim(&mut self, shards: &mut Shards, position: QueuePosition, effects: &AccountEffects) {
         for effect in effects.as_slice() {
             self.change(shards, effect.place, |others| {
-                let debit = effect.debit_net().takes;
-                let credit = effect.credit_net().takes;
-                let before = others.claims.insert(position, WaitingClaim { txn_age, debit, credit });
-                assert!(before.is_none(), "an operation waits only once at an account");
-                if effect.needs_quiescence() {
-                    others.waiting_for_quiescence.insert(txn_age);
-                }
+                let claims = others.claims.get_or_insert_default();
+                claims.count += 1;
+                claims.debits.insert(position, effect.debit_net().takes);
+                claims.credits.insert(position, effect.credit_net().takes);
+                claims.writers.extend(effect.writes().then_some(position));
+                claims.quiescent.extend(effect.needs_quiescence().then_some(position));
             });
         }
     }
 
     /// Removes an operation that waited at the accounts of `effects`.
-    pub(crate) fn unclaim(
-        &mut self,
-        shards: &mut Shards,
-        position: QueuePosition,
-        txn_age: TxnAge,
-        effects: &AccountEffects,
-    ) {
+    pub(crate) fn unclaim(&mut self, shards: &mut Shards, position: QueuePosition, effects: &AccountEffects) {
         for effect in effects.as_slice() {
             self.change(shards, effect.place, |others| {
-                assert!(others.claims.remove(&position).is_some(), "an operation waits where it was put");
-                if effect.needs_quiescence() {
-                    assert!(others.waiting_for_quiescence.remove(&txn_age), "an operation waits where it was put");
-                }
+                let claims = others.claims.as_mut().expect("an operation waits where it was put");
+                claims.count -= 1;
+                claims.debits.remove(position);
+                claims.credits.remove(position);
+                claims.writers.remove(&position);
+                claims.quiescent.remove(&position);
+                others.claims.take_if(|claims| claims.count == 0);
             });
         }
     }
@@ -650,21 +617,16 @@ impl InDoubtEffects {
 /// on them.
 impl InDoubtEffects {
     /// As [`InDoubtEffects::hold`], for a row of a snapshot.
-    pub(crate) fn load_held(
-        &mut self,
-        shards: &mut Shards,
-        effects: &AccountEffects,
-        txn_age: TxnAge,
-    ) -> Result<(), InvalidRow> {
+    pub(crate) fn load_held(&mut self, shards: &mut Shards, effects: &AccountEffects) -> Result<(), InvalidRow> {
         self.check(shards, effects)?;
         let fits = |effect: &AccountEffect| {
             let Some(busy) = self.at(shards, effect.place) else { return true };
-            busy.sums().checked_add(InDoubtSums::of(effect)).is_some() && !busy.is_prepared(txn_age)
+            busy.sums().checked_add(InDoubtSums::of(effect)).is_some()
         };
         if !effects.as_slice().iter().all(fits) {
-            return Err("more in doubt at an account than fits, or a transaction twice");
+            return Err("more in doubt at an account than fits");
         }
-        self.hold(shards, effects, txn_age);
+        self.hold(shards, effects);
         Ok(())
     }
 
@@ -681,11 +643,10 @@ impl InDoubtEffects {
         &mut self,
         shards: &mut Shards,
         position: QueuePosition,
-        txn_age: TxnAge,
         effects: &AccountEffects,
     ) -> Result<(), InvalidRow> {
         self.check(shards, effects)?;
-        self.claim(shards, position, txn_age, effects);
+        self.claim(shards, position, effects);
         Ok(())
     }
 

@@ -6,7 +6,9 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 use smallvec::SmallVec;
 
-use super::locks::{Lock, PartId};
+use super::bounds::Bound;
+use super::locks::Lock;
+use super::order::WaitPoint;
 use crate::shards::accounts::SideChange;
 use crate::shards::{AccountRef, Shards};
 
@@ -97,6 +99,11 @@ impl AccountEffect {
         self.read || self.reconfigured
     }
 
+    /// Whether it can share an account with a read.
+    pub(super) fn only_reads(&self) -> bool {
+        self.read && !self.writes()
+    }
+
     /// Whether a closed account refuses it. Only releases are allowed there.
     pub(super) fn needs_open(&self) -> bool {
         let adds = |side: &SideChange| side.grows > 0 || side.posts > 0;
@@ -149,21 +156,9 @@ impl AccountEffects {
         &mut self.0
     }
 
-    /// The effects that `others` does not contain. An effect on the same account with another amount counts as
-    /// different.
-    pub(super) fn without(&self, others: &AccountEffects) -> AccountEffects {
-        AccountEffects(self.0.iter().filter(|effect| !others.0.contains(effect)).copied().collect())
-    }
-
     /// The first account that does not belong to a ledger.
     pub(crate) fn first_outside_ledger(&self, shards: &Shards, ledger: u32) -> Option<AccountId> {
         self.0.iter().map(|effect| shards.row(effect.place)).find(|row| row.ledger != ledger).map(|row| row.id)
-    }
-
-    /// Splits the effects into those that satisfy `first`, and the others.
-    pub(crate) fn partition(self, first: impl Fn(&AccountEffect) -> bool) -> (AccountEffects, AccountEffects) {
-        let (yes, no) = self.0.into_iter().partition(first);
-        (AccountEffects(yes), AccountEffects(no))
     }
 }
 
@@ -179,51 +174,53 @@ impl Decode for AccountEffects {
     }
 }
 
-/// Where an operation waits.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum WaitPoint {
-    Account(AccountRef),
-    /// A part of the keys.
-    Part(PartId),
-}
-
 /// Everything that an operation needs in this group before it can proceed.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct LockSet {
     pub(crate) effects: AccountEffects,
     /// Its locks, one for each key or range; none for transfers.
     locks: Vec<Lock>,
+    /// Its conditions on balances. Each of their accounts also has an effect, which may be empty.
+    pub(super) bounds: Vec<Bound>,
 }
-wire_struct!(LockSet { effects, locks });
+wire_struct!(LockSet { effects, locks; bounds });
 
 impl From<AccountEffects> for LockSet {
     fn from(effects: AccountEffects) -> LockSet {
-        LockSet { effects, locks: Vec::new() }
+        LockSet { effects, locks: Vec::new(), bounds: Vec::new() }
     }
 }
 
 impl LockSet {
-    pub(crate) fn new(effects: AccountEffects, locks: Vec<Lock>) -> LockSet {
-        LockSet { effects, locks }
+    pub(crate) fn new(effects: AccountEffects, locks: Vec<Lock>, bounds: Vec<Bound>) -> LockSet {
+        LockSet { effects, locks, bounds }
     }
 
-    /// The same locks with other effects.
-    pub(super) fn with_effects(&self, effects: AccountEffects) -> LockSet {
-        LockSet { effects, locks: self.locks.clone() }
+    /// Its effect on an account.
+    pub(super) fn effect_on(&self, place: AccountRef) -> Option<&AccountEffect> {
+        let effects = self.effects.as_slice();
+        if effects.len() <= AccountEffects::FEW {
+            return effects.iter().find(|effect| effect.place == place);
+        }
+        // Only a transaction has more, and those are sorted.
+        effects.binary_search_by_key(&place, |effect| effect.place).ok().map(|index| &effects[index])
+    }
+
+    /// Makes these claims of a waiting operation keep later reservations off an account, as those of a read do.
+    pub(super) fn claim_quiescence(&mut self, is_claimed: impl Fn(AccountRef) -> bool) {
+        for effect in self.effects.as_mut_slice() {
+            effect.read |= is_claimed(effect.place);
+        }
     }
 
     pub(crate) fn locks(&self) -> &[Lock] {
         &self.locks
     }
 
-    /// All accounts and parts at which it waits, or changes something for others.
-    pub(super) fn wait_points(&self) -> impl Iterator<Item = WaitPoint> + use<> {
-        let accounts: Vec<WaitPoint> =
-            self.effects.as_slice().iter().map(|effect| WaitPoint::Account(effect.place)).collect();
-        let mut parts: Vec<PartId> = self.locks().iter().map(Lock::part).collect();
-        parts.sort_unstable();
-        parts.dedup();
-        accounts.into_iter().chain(parts.into_iter().map(WaitPoint::Part))
+    /// All points at which it can wait, or keep others waiting.
+    pub(crate) fn wait_points(&self) -> impl Iterator<Item = WaitPoint> {
+        let lines = |effect: &AccountEffect| WaitPoint::of_account(effect.place);
+        self.effects.as_slice().iter().flat_map(lines).chain(self.locks.iter().flat_map(Lock::wait_points))
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -10,22 +10,24 @@
 //! - Creating an account locks its id.
 //!
 //! Locks are grouped by the *part* of their key, which no scan crosses. Each hold and account id is a part of its own.
-//! An operation waits at the part, and is reconsidered when any lock there is released.
+//! An operation waits at the key that blocks it, or at the part if the conflict involves a range.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Key, Scan};
 use drachma_protocol::planted::planted;
+use drachma_protocol::share::Pool;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
 
-use super::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use super::order::{QueuePosition, WaitPoint};
 use crate::collections::small_map::SmallMap;
 use crate::collections::table::Table;
+use crate::collections::usage::UsageByUser;
+use crate::users::UserNumber;
 
-/// Maximum number of operations waiting at one part, and of the locks that they wait for, because each new operation is
-/// compared with all of them.
-const WAITING_LIMIT: usize = 4096;
+/// Maximum number of locks that operations wait for at one part, because each range is compared with all keys there.
+const WAITING_LIMIT: usize = 16_384;
 
 /// A lock, named after what an operation does.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -40,22 +42,31 @@ pub(crate) enum Lock {
     Account(AccountId),
 }
 
-/// Identifies a part, at which operations wait. Parts with the same hash share their waiting operations, which only
-/// costs an unnecessary check.
+/// Identifies a part by its hash.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub(crate) struct PartId(u64);
+struct PartId(u64);
 
-impl PartId {
-    pub(crate) fn of(key: &Key) -> PartId {
-        PartId(key.part_hash())
-    }
+fn key_point(key: &Key) -> WaitPoint {
+    WaitPoint::Key(xxhash_rust::xxh3::xxh3_64(key.as_bytes()))
 }
 
 impl Lock {
-    /// The part at which an operation waits for the lock.
-    pub(crate) fn part(&self) -> PartId {
+    /// The points at which an operation can wait for this lock, or because of it.
+    pub(crate) fn wait_points(&self) -> impl Iterator<Item = WaitPoint> + use<> {
+        let key = match self {
+            Lock::Shared(key) | Lock::Exclusive(key) => Some(key_point(key)),
+            Lock::Range(_) | Lock::Pending(_) | Lock::Account(_) => None,
+        };
+        key.into_iter().chain([self.part_point()])
+    }
+
+    fn part_point(&self) -> WaitPoint {
+        WaitPoint::Part(self.part().0)
+    }
+
+    fn part(&self) -> PartId {
         match self {
-            Lock::Shared(key) | Lock::Exclusive(key) | Lock::Range(Scan { from: key, .. }) => PartId::of(key),
+            Lock::Shared(key) | Lock::Exclusive(key) | Lock::Range(Scan { from: key, .. }) => PartId(key.part_hash()),
             Lock::Pending(_) | Lock::Account(_) => {
                 let TxnId { id, first } = self.index_id();
                 PartId(xxhash_rust::xxh3::xxh3_64([id.0, first.0].map(u128::to_le_bytes).as_flattened()))
@@ -100,11 +111,19 @@ impl Decode for Lock {
     }
 }
 
-/// Finds the owners of locks, and conflicts between them.
+/// The owners of the locks on one key, each after whether its lock is shared. So the writers come first.
+type KeyOwners<O> = SmallMap<(bool, Option<O>), ()>;
+
+/// The first owner of a shared lock, or of an exclusive one.
+fn first_owner<O: Copy + Ord>(owners: &KeyOwners<O>, is_shared: bool) -> Option<O> {
+    let ((found, owner), ()) = owners.range_from(&(is_shared, None)).next()?;
+    owner.filter(|_| *found == is_shared)
+}
+
+/// Finds conflicts between locks.
 #[derive(Clone)]
 struct LockIndex<O> {
-    /// The owners of each key, and whether their locks are exclusive.
-    keys: SmallMap<Key, SmallMap<O, bool>>,
+    keys: SmallMap<Key, KeyOwners<O>>,
     ranges: BTreeMap<O, Vec<Scan>>,
     /// The locks on pending transfers and accounts. They differ only if their hashes collide.
     ids: SmallMap<(O, TxnId), ()>,
@@ -124,8 +143,8 @@ impl<O: Copy + Ord> LockIndex<O> {
         self.len += 1;
         match lock {
             Lock::Shared(key) | Lock::Exclusive(key) => {
-                let exclusive = matches!(lock, Lock::Exclusive(_));
-                *self.keys.or_insert(key.clone(), SmallMap::default()).or_insert(owner, exclusive) |= exclusive;
+                let is_shared = matches!(lock, Lock::Shared(_));
+                self.keys.or_insert(key.clone(), SmallMap::default()).insert((is_shared, Some(owner)), ());
             }
             Lock::Range(scan) => {
                 self.scans += 1;
@@ -140,7 +159,7 @@ impl<O: Copy + Ord> LockIndex<O> {
         match lock {
             Lock::Shared(key) | Lock::Exclusive(key) => {
                 if let Some(owners) = self.keys.get_mut(key) {
-                    owners.remove(&owner);
+                    owners.remove(&(matches!(lock, Lock::Shared(_)), Some(owner)));
                     if owners.is_empty() {
                         self.keys.remove(key);
                     }
@@ -154,7 +173,7 @@ impl<O: Copy + Ord> LockIndex<O> {
         }
     }
 
-    /// The most comparisons of a key with a range that [`LockIndex::conflicts`] makes.
+    /// The most comparisons of a key with a range that [`LockIndex::conflict`] makes.
     fn comparisons(&self, lock: &Lock) -> usize {
         match lock {
             Lock::Exclusive(_) => self.scans,
@@ -163,56 +182,46 @@ impl<O: Copy + Ord> LockIndex<O> {
         }
     }
 
-    /// The owners of locks that conflict with `lock`.
-    fn conflicts<'a>(&'a self, lock: &'a Lock) -> Box<dyn Iterator<Item = O> + 'a> {
-        let writers =
-            |owners: &'a SmallMap<O, bool>| owners.iter().filter(|(_, exclusive)| **exclusive).map(|(o, _)| *o);
-        match lock {
-            Lock::Shared(key) => Box::new(self.keys.get(key).into_iter().flat_map(writers)),
+    /// Where `lock` has to wait for an owner that `is_ahead`, if anywhere. That must hold for the smallest owners, so
+    /// that the cost does not depend on the length of a key's queue.
+    fn conflict(&self, lock: &Lock, is_ahead: impl Fn(O) -> bool) -> Option<WaitPoint> {
+        let has = |owners: &KeyOwners<O>, is_shared| first_owner(owners, is_shared).is_some_and(&is_ahead);
+        let is_blocked_at_part = match lock {
+            Lock::Shared(key) => return self.keys.get(key).filter(|owners| has(owners, false)).map(|_| key_point(key)),
             Lock::Exclusive(key) => {
-                let owners = self.keys.get(key).into_iter();
-                let ranges = self.ranges.iter().filter(|(_, scans)| scans.iter().any(|scan| scan.covers(key)));
-                let ranges = ranges.map(|(owner, _)| *owner);
-                planted!(
-                    Bug::SharedLockFree => Box::new(owners.flat_map(writers).chain(ranges)),
-                    else Box::new(owners.flat_map(SmallMap::iter).map(|(owner, _)| *owner).chain(ranges))
-                )
+                let has_reader = |owners| planted!(Bug::SharedLockFree => false, else has(owners, true));
+                if self.keys.get(key).is_some_and(|owners| has(owners, false) || has_reader(owners)) {
+                    return Some(key_point(key));
+                }
+                let mut ahead = self.ranges.iter().take_while(|(owner, _)| is_ahead(**owner));
+                ahead.any(|(_, scans)| scans.iter().any(|scan| scan.covers(key)))
             }
             Lock::Range(scan) => {
                 let covered = self.keys.range_from(&scan.from);
-                let covered = covered.take_while(|(key, _)| scan.to.as_ref().is_none_or(|to| *key < to));
-                Box::new(covered.filter(|(key, _)| scan.covers(key)).flat_map(move |(_, owners)| writers(owners)))
+                let mut covered = covered.take_while(|(key, _)| scan.to.as_ref().is_none_or(|to| *key < to));
+                covered.any(|(key, owners)| scan.covers(key) && has(owners, false))
             }
             Lock::Pending(_) | Lock::Account(_) => {
-                Box::new(self.ids.iter().filter(|((_, of), ())| *of == lock.index_id()).map(|((owner, _), ())| *owner))
+                let mut ahead = self.ids.iter().take_while(|((owner, _), ())| is_ahead(*owner));
+                ahead.any(|((_, id), ())| *id == lock.index_id())
             }
-        }
+        };
+        is_blocked_at_part.then(|| lock.part_point())
     }
 }
 
 #[derive(Clone, Default)]
 struct PartLocks {
-    held: LockIndex<TxnAge>,
+    held: LockIndex<TxnId>,
     /// `None` if no operation waits.
     waiting: Option<Box<LockWaiters>>,
 }
 
-/// The operations that wait at a part.
+/// The locks that waiting operations need at a part.
 #[derive(Clone, Default)]
 struct LockWaiters {
-    claims: LockIndex<(QueuePosition, TxnAge)>,
-    positions: BTreeSet<QueuePosition>,
-}
-
-impl PartLocks {
-    /// The operations that wait for a lock that conflicts with `lock`.
-    fn conflicting_claims<'a>(&'a self, lock: &'a Lock) -> impl Iterator<Item = (QueuePosition, TxnAge)> + 'a {
-        self.waiting.iter().flat_map(|waiting| waiting.claims.conflicts(lock))
-    }
-
-    fn claims(&self) -> usize {
-        self.waiting.as_ref().map_or(0, |waiting| waiting.claims.len)
-    }
+    claims: LockIndex<QueuePosition>,
+    claims_by_user: UsageByUser<UserNumber>,
 }
 
 #[derive(Clone)]
@@ -238,69 +247,55 @@ impl Locks {
         part.held.comparisons(lock) + part.waiting.as_ref().map_or(0, |waiting| waiting.claims.comparisons(lock))
     }
 
-    /// Whether an operation can get its locks now.
-    pub(crate) fn are_free(&self, locks: &[Lock], ahead: WaitersAhead) -> bool {
-        let free = |lock: &Lock| {
-            let Some(part) = self.part(lock) else { return true };
-            part.held.conflicts(lock).next().is_none()
-                && !part.conflicting_claims(lock).any(|claim| is_ahead(claim, ahead))
-        };
-        locks.iter().all(free)
+    /// Where an operation at `position` has to wait for its locks; `None` if it can get them now.
+    pub(crate) fn conflict(&self, locks: &[Lock], position: QueuePosition) -> Option<WaitPoint> {
+        locks.iter().find_map(|lock| {
+            let part = self.part(lock)?;
+            let claimed = || part.waiting.as_ref()?.claims.conflict(lock, |other| other < position);
+            part.held.conflict(lock, |_| true).or_else(claimed)
+        })
     }
 
-    /// Whether one more operation may wait for these locks.
-    pub(crate) fn may_queue(&self, locks: &[Lock]) -> bool {
-        locks.iter().all(|lock| self.part(lock).is_none_or(|part| part.claims() + locks.len() <= WAITING_LIMIT))
-    }
-
-    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
-    pub(crate) fn may_wait(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
-        let older = |lock: &Lock| {
-            self.part(lock).is_none_or(|part| part.conflicting_claims(lock).all(|(_, other)| txn_age < other))
-        };
-        self.may_keep_waiting(locks, txn_age) && locks.iter().all(older)
-    }
-
-    /// Whether a waiting prepare is still older than every conflicting transaction prepared since it began to wait.
-    pub(crate) fn may_keep_waiting(&self, locks: &[Lock], txn_age: TxnAge) -> bool {
-        let older =
-            |lock: &Lock| self.part(lock).is_none_or(|part| part.held.conflicts(lock).all(|other| txn_age < other));
-        locks.iter().all(older)
+    /// The capacity for waiting locks at the part of `lock`, and a user's share of it.
+    pub(crate) fn pool_for(&self, lock: &Lock, user: UserNumber) -> Pool {
+        let waiting = self.part(lock).and_then(|part| part.waiting.as_deref());
+        let own = waiting.map_or(0, |waiting| waiting.claims_by_user.used_by(Some(&user)));
+        Pool { limit: WAITING_LIMIT, used: waiting.map_or(0, |waiting| waiting.claims.len), own: Some(own) }
     }
 
     /// Takes the locks of a transaction that has voted yes.
-    pub(crate) fn hold(&mut self, locks: &[Lock], txn_age: TxnAge) {
+    pub(crate) fn hold(&mut self, locks: &[Lock], txn: TxnId) {
         planted!(Bug::LocksNotHeld => return, else {});
         for lock in locks {
-            self.change(lock, |part| part.held.insert(txn_age, lock));
+            self.change(lock, |part| part.held.insert(txn, lock));
         }
     }
 
-    pub(crate) fn release(&mut self, locks: &[Lock], txn_age: TxnAge) {
+    pub(crate) fn release(&mut self, locks: &[Lock], txn: TxnId) {
         planted!(Bug::LocksNotHeld => return, else {});
         for lock in locks {
-            self.change(lock, |part| part.held.remove(txn_age, lock));
+            self.change(lock, |part| part.held.remove(txn, lock));
         }
     }
 
     /// Adds an operation that waits for its locks.
-    pub(crate) fn claim(&mut self, position: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
+    pub(crate) fn claim(&mut self, position: QueuePosition, user: Option<&UserNumber>, locks: &[Lock]) {
         for lock in locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.get_or_insert_default();
-                waiting.claims.insert((position, txn_age), lock);
-                waiting.positions.insert(position);
+                waiting.claims.insert(position, lock);
+                waiting.claims_by_user.add(user, 1);
             });
         }
     }
 
     /// Removes a waiting operation.
-    pub(crate) fn unclaim(&mut self, position: QueuePosition, txn_age: TxnAge, locks: &[Lock]) {
+    pub(crate) fn unclaim(&mut self, position: QueuePosition, user: Option<&UserNumber>, locks: &[Lock]) {
         for lock in locks {
             self.change(lock, |part| {
                 let waiting = part.waiting.as_mut().expect("only waiting operations are removed");
-                waiting.claims.remove((position, txn_age), lock);
-                waiting.positions.remove(&position);
+                waiting.claims.remove(position, lock);
+                waiting.claims_by_user.remove(user, 1);
                 if waiting.claims.len == 0 {
                     part.waiting = None;
                 }
@@ -308,20 +303,9 @@ impl Locks {
         }
     }
 
-    /// The first operation that waits at a part, or the first after `after`.
-    pub(crate) fn next_waiting(&self, part: PartId, after: Option<QueuePosition>) -> Option<QueuePosition> {
-        let waiting = &self.parts.get(&part)?.waiting.as_ref()?.positions;
-        match after {
-            None => waiting.first().copied(),
-            Some(after) => {
-                waiting.range((std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded)).next().copied()
-            }
-        }
-    }
-
     /// Whether a pending decision may change the data under a lock.
     pub(crate) fn is_in_doubt(&self, lock: &Lock) -> bool {
-        self.part(lock).is_some_and(|part| part.held.conflicts(lock).next().is_some())
+        self.part(lock).is_some_and(|part| part.held.conflict(lock, |_| true).is_some())
     }
 
     /// Changes the part of a lock. Removes it if it has no locks afterwards.
@@ -332,14 +316,5 @@ impl Locks {
         if part.held.len == 0 && part.waiting.is_none() {
             self.parts.remove(&id);
         }
-    }
-}
-
-/// Whether a waiting operation has precedence.
-fn is_ahead((position, txn_age): (QueuePosition, TxnAge), ahead: WaitersAhead) -> bool {
-    match ahead {
-        WaitersAhead::All => true,
-        WaitersAhead::Older(own) => position.class != PriorityClass::Local || txn_age < own,
-        WaitersAhead::Before(own) => position < own,
     }
 }

@@ -1,20 +1,23 @@
 //! Concurrency control: decides whether an operation proceeds, waits or is rejected.
 //!
 //! An operation proceeds if its accounts have headroom for it however the in-doubt transactions end ([`in_doubt`]), its
-//! [`locks`] are free, and it overtakes no operation that has precedence in the [`queue`].
+//! [`locks`] are free, its conditions on balances do not depend on those transactions ([`bounds`]), and it overtakes no
+//! operation that has precedence in the [`queue`].
 //!
-//! Deadlocks are prevented by wait-die (Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for
-//! Distributed Database Systems", 1978). A prepare that is blocked by an older transaction votes `Die`, and is retried
-//! with its original age, so that it eventually becomes the oldest.
+//! Deadlocks are prevented by acquiring resources in a fixed order (Havender, "Avoiding Deadlock in Multitasking
+//! Systems", 1968), here that of the groups' numbers.
 //!
 //! # Invariants
 //!
-//! - A prepare waits only for younger transactions, or for bundles, which never wait. So no cycle can form, even across
-//!   groups.
+//! - A prepare waits only while its attempt holds nothing in a higher group. Otherwise it votes `Blocked`.
 //! - A waiting operation holds nothing in this group. It acquires everything that it needs at once.
-//! - A change at an account or lock wakes the operations that wait there, and all of them are reconsidered before the
-//!   entry ends.
+//! - It waits for an earlier operation in the queue, or for a holder, which is running or waits in a higher group.
+//!   Neither chain can return, so no cycle can form. Bundles never wait.
+//! - No later operation reserves anything that would block it, so it cannot starve. Freezes are the exception.
+//! - A change at an account or lock wakes the first operation in its line, which is reconsidered before the entry ends.
+//!   An operation that leaves a line wakes the next one.
 
+pub(crate) mod bounds;
 pub(crate) mod budget;
 pub(crate) mod fences;
 pub(crate) mod in_doubt;
@@ -22,12 +25,14 @@ pub(crate) mod lock_set;
 pub(crate) mod locks;
 pub(crate) mod order;
 pub(crate) mod queue;
-mod wake;
+mod wide;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use drachma_protocol::ids::Slot;
-use drachma_protocol::model::{Reason, Rejection, RejectionCause};
+use drachma_protocol::ids::{Slot, TxnId};
+use drachma_protocol::model::{Grant, Reason, Rejection, RejectionCause, Transaction};
+use drachma_protocol::share::Pool;
 use drachma_protocol::time::LogTime;
 
 use crate::section::InvalidRow;
@@ -37,11 +42,10 @@ use crate::users::UserNumber;
 use budget::{EntryBudget, STEPS_PER_USER};
 use fences::Fences;
 use in_doubt::{AccountInDoubt, InDoubtEffects};
-use lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
+use lock_set::{AccountEffect, AccountEffects, LockSet};
 use locks::{Lock, Locks};
-use order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use order::{Obstacle, QueuePosition, Turn, WaitPoint};
 use queue::{QueuedKind, QueuedOperation, Requester, WaitQueue};
-use wake::WakeList;
 
 /// Comparisons of a key with a range that count as one step.
 const COMPARISONS_PER_STEP: usize = 64;
@@ -63,7 +67,8 @@ pub(crate) struct Admission {
     in_doubt: InDoubtEffects,
     locks: Locks,
     queue: WaitQueue,
-    woken: WakeList,
+    /// The operations to reconsider before the next command.
+    woken: BTreeSet<QueuePosition>,
     pub(crate) budget: EntryBudget,
     pub(crate) fences: Fences,
 }
@@ -76,28 +81,52 @@ impl Admission {
             in_doubt: InDoubtEffects::new(seed),
             locks: Locks::new(seed),
             queue: WaitQueue::new(seed, limit),
-            woken: WakeList::default(),
+            woken: BTreeSet::new(),
             budget: EntryBudget::default(),
             fences: Fences::default(),
         }
     }
 
     /// Decides whether an operation can proceed, given the headroom of its accounts and its locks.
-    pub(crate) fn decide(&self, shards: &Shards, needs: &LockSet, ahead: WaitersAhead) -> Admissibility {
-        match self.decide_effects(shards, &needs.effects, ahead) {
-            Admissibility::Now if !self.locks.are_free(needs.locks(), ahead) => Admissibility::Later,
+    pub(crate) fn decide(&self, shards: &Shards, needs: &LockSet, turn: Turn) -> Admissibility {
+        match self.decide_effects(shards, &needs.effects, turn) {
+            Admissibility::Now if self.in_doubt.unsettled(shards, &needs.bounds).is_some() => Admissibility::Later,
+            Admissibility::Now if self.locks.conflict(needs.locks(), turn.position).is_some() => Admissibility::Later,
+            fit => fit,
+        }
+    }
+
+    /// As [`Admission::decide`], for an operation that has just arrived. Moves the `turn` of a freeze to the front, so
+    /// that the payments that it is meant to stop cannot delay it.
+    pub(crate) fn decide_new(
+        &self,
+        shards: &Shards,
+        needs: &LockSet,
+        transaction: Option<&Transaction>,
+        turn: &mut Turn,
+    ) -> Admissibility {
+        match self.decide(shards, needs, *turn) {
+            Admissibility::Later if transaction.is_some_and(Transaction::is_freeze) => {
+                turn.position = QueuePosition::FRONT;
+                self.decide(shards, needs, *turn)
+            }
             fit => fit,
         }
     }
 
     /// As [`Admission::decide`], for an operation without locks.
-    pub(crate) fn decide_effects(
-        &self,
-        shards: &Shards,
-        effects: &AccountEffects,
-        ahead: WaitersAhead,
-    ) -> Admissibility {
-        self.in_doubt.decide(shards, effects, ahead)
+    pub(crate) fn decide_effects(&self, shards: &Shards, effects: &AccountEffects, turn: Turn) -> Admissibility {
+        self.in_doubt.decide(shards, effects, turn)
+    }
+
+    /// Where an operation waits that cannot proceed yet. Locks come first: a lock that is free for an operation stays
+    /// free, whereas an account may block it again, and a whole line would then move back and forth.
+    fn wait_point(&self, shards: &Shards, needs: &LockSet, turn: Turn) -> WaitPoint {
+        let at_lock = self.locks.conflict(needs.locks(), turn.position);
+        let point = at_lock.or_else(|| self.in_doubt.conflict(shards, &needs.effects, turn));
+        point
+            .or_else(|| self.in_doubt.unsettled(shards, &needs.bounds))
+            .expect("a waiting operation waits for something")
     }
 
     /// Turns an [`Admissibility::Never`] into a rejection that blames the first account that refuses for this reason.
@@ -106,7 +135,7 @@ impl Admission {
         let refuses = |effect: &&AccountEffect| {
             let mut alone = AccountEffects::default();
             alone.push(**effect);
-            self.decide_effects(shards, &alone, WaitersAhead::All) == Admissibility::Never(reason)
+            self.decide_effects(shards, &alone, Turn::LOCAL) == Admissibility::Never(reason)
         };
         let blame =
             effects.as_slice().iter().find(refuses).map(|effect| RejectionCause::Account(shards.row(effect.place).id));
@@ -131,26 +160,14 @@ impl Admission {
         *compared > STEPS_PER_USER * COMPARISONS_PER_STEP || self.is_locked(lock)
     }
 
-    /// Whether one more operation may wait for these locks. It also needs a place in the queue.
-    pub(crate) fn may_queue(&self, needs: &LockSet) -> bool {
-        self.locks.may_queue(needs.locks())
-    }
-
-    /// The wait-die rule: a prepare may wait only if it is older than everything that blocks it.
-    pub(crate) fn may_wait(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
-        self.in_doubt.may_wait(shards, &needs.effects, txn_age) && self.locks.may_wait(needs.locks(), txn_age)
-    }
-
-    /// Whether a waiting prepare is still older than everything prepared since it began to wait, so that it may keep
-    /// waiting.
-    pub(crate) fn may_keep_waiting(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
-        self.in_doubt.may_keep_waiting(shards, &needs.effects, txn_age)
-            && self.locks.may_keep_waiting(needs.locks(), txn_age)
-    }
-
-    /// Whether an older read, closing or opening waits at one of the prepare's accounts.
-    pub(crate) fn read_is_ahead(&self, shards: &Shards, needs: &LockSet, txn_age: TxnAge) -> bool {
-        self.in_doubt.read_is_ahead(shards, &needs.effects, txn_age)
+    /// Whether one more operation fits into its user's share of the queue, and of each part where it needs locks. A
+    /// freeze may use their reserves.
+    pub(crate) fn may_queue(&self, needs: &LockSet, turn: Turn, user: UserNumber, by: &Grant) -> bool {
+        let is_freeze = !turn.position.is_ordinary;
+        let fits = |more, pool: Pool| by.may_take(more, pool) || (is_freeze && pool.with_reserve(true).admits(more));
+        let locks = needs.locks();
+        fits(1, self.queue.pool_for(user))
+            && locks.iter().all(|lock| fits(locks.len(), self.locks.pool_for(lock, user)))
     }
 
     /// Whether a pending decision may change an account.
@@ -167,25 +184,24 @@ impl Admission {
 /// Prepared transactions hold what they need.
 impl Admission {
     /// Reserves the needs of a transaction that has voted yes, in the entry at `slot`.
-    pub(crate) fn hold(&mut self, shards: &mut Shards, needs: &LockSet, txn_age: TxnAge, slot: Slot) {
-        self.in_doubt.hold(shards, &needs.effects, txn_age);
-        self.locks.hold(needs.locks(), txn_age);
+    pub(crate) fn hold(&mut self, shards: &mut Shards, needs: &LockSet, txn: TxnId, slot: Slot) {
+        self.in_doubt.hold(shards, &needs.effects);
+        self.in_doubt.set_floors(shards, needs);
+        self.locks.hold(needs.locks(), txn);
         bump_versions(shards, needs, slot);
-        // A waiting prepare may now be blocked by this older transaction. Wake it, so that it dies instead of risking a
-        // deadlock.
-        self.wake_all(shards, needs, None);
     }
 
     /// Releases the needs of a transaction, and wakes the operations that waited for them.
-    pub(crate) fn release(&mut self, shards: &mut Shards, needs: &LockSet, txn_age: TxnAge, slot: Slot) {
-        self.in_doubt.release(shards, &needs.effects, txn_age);
-        self.locks.release(needs.locks(), txn_age);
+    pub(crate) fn release(&mut self, shards: &mut Shards, needs: &LockSet, txn: TxnId, slot: Slot) {
+        self.in_doubt.lift_floors(shards, needs);
+        self.in_doubt.release(shards, &needs.effects);
+        self.locks.release(needs.locks(), txn);
         bump_versions(shards, needs, slot);
-        self.wake_all(shards, needs, None);
+        self.wake_all(needs, None);
     }
 
     /// Checks one side of a bundled transfer in the entry at `slot`, and reserves its amount if it can proceed. It
-    /// needs no age: it never waits, so any operation may wait for it.
+    /// never waits, so any operation may wait for it.
     pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) -> Admissibility {
         let fit = self.in_doubt.hold_bundled(shards, effect);
         if fit == Admissibility::Now {
@@ -202,7 +218,7 @@ impl Admission {
     /// Releases what [`Admission::hold_bundled`] has reserved, and wakes the operations that waited for it.
     pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) {
         if self.in_doubt.release_bundled(shards, effect) {
-            self.wake(shards, WaitPoint::Account(effect.place), None);
+            self.wake_account(effect.place);
         }
         shards.touch(effect.place, slot);
     }
@@ -213,14 +229,13 @@ impl Admission {
     }
 
     /// As [`Admission::hold`], for a row of a snapshot.
-    pub(crate) fn load_held(
-        &mut self,
-        shards: &mut Shards,
-        needs: &LockSet,
-        txn_age: TxnAge,
-    ) -> Result<(), InvalidRow> {
-        self.in_doubt.load_held(shards, &needs.effects, txn_age)?;
-        self.locks.hold(needs.locks(), txn_age);
+    pub(crate) fn load_held(&mut self, shards: &mut Shards, needs: &LockSet, txn: TxnId) -> Result<(), InvalidRow> {
+        if needs.bounds.iter().any(|bound| needs.effect_on(bound.place).is_none()) {
+            return Err("a bound on an account without an effect");
+        }
+        self.in_doubt.load_held(shards, &needs.effects)?;
+        self.in_doubt.set_floors(shards, needs);
+        self.locks.hold(needs.locks(), txn);
         Ok(())
     }
 }
@@ -231,22 +246,22 @@ impl Admission {
         &self.queue
     }
 
-    /// Adds an operation to the queue, which must not be full.
+    /// Adds an operation that cannot proceed in its `turn` to the queue, which must not be full.
     pub(crate) fn enqueue(
         &mut self,
         shards: &mut Shards,
-        class: PriorityClass,
-        (kind, txn_age, requesters): (QueuedKind, TxnAge, Vec<Requester>),
+        kind: QueuedKind,
+        requester: Option<Requester>,
+        mut claims: LockSet,
+        turn: Turn,
         deadline: LogTime,
-        needs: &LockSet,
     ) -> QueuePosition {
-        let blockers = match class {
-            PriorityClass::Read => needs.clone(),
-            PriorityClass::Prepare | PriorityClass::Local => self.blockers(shards, needs),
-        };
-        let position = self.queue.next_position(class);
-        self.claim(shards, position, txn_age, &blockers);
-        self.queue.insert(position, QueuedOperation { kind, txn_age, deadline, blockers, requesters });
+        let waits_at = self.wait_point(shards, &claims, turn);
+        claims.claim_quiescence(|place| waits_at == WaitPoint::Account(place, Obstacle::Bound));
+        let position = self.queue.next_position(turn.position.is_ordinary);
+        self.claim(shards, position, kind.user(), &claims);
+        let requesters = requester.into_iter().collect();
+        self.queue.insert(position, QueuedOperation { kind, deadline, claims, waits_at, requesters });
         position
     }
 
@@ -256,37 +271,34 @@ impl Admission {
     /// If it is not in the queue.
     pub(crate) fn dequeue(&mut self, shards: &mut Shards, position: QueuePosition) -> QueuedOperation {
         let waiter = self.queue.remove(position).expect("the operation is in the queue");
-        self.in_doubt.unclaim(shards, position, waiter.txn_age, &waiter.blockers.effects);
-        self.locks.unclaim(position, waiter.txn_age, waiter.blockers.locks());
-        self.wake_all(shards, &waiter.blockers, Some(position));
+        self.woken.remove(&position);
+        self.unclaim(shards, position, waiter.kind.user(), &waiter.claims);
         waiter
     }
 
-    /// Updates what a waiting operation waits for.
+    /// Updates the claims and the line of an operation that still cannot proceed in its `turn`.
     ///
     /// # Panics
     /// If it is not in the queue.
-    pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, position: QueuePosition, needs: &LockSet) {
+    pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, turn: Turn, mut needs: LockSet) {
+        let position = turn.position;
+        let point = self.wait_point(shards, &needs, turn);
         let waiter = self.queue.get(position).expect("the operation is in the queue");
-        let txn_age = waiter.txn_age;
-        let before = waiter.blockers.clone();
-        let blockers = self.blockers(shards, needs);
-        if blockers == before {
-            return;
+        let user = waiter.kind.user().copied();
+        let point_before = waiter.waits_at;
+        // After a bound has blocked it, new reservations at that account wait until it has left the queue. Otherwise
+        // they could keep the range open, or set new floors, forever.
+        let was_claimed = |place| waiter.claims.effect_on(place).is_some_and(|claim| claim.read);
+        let is_bounded = |place| point == WaitPoint::Account(place, Obstacle::Bound);
+        needs.claim_quiescence(|place| is_bounded(place) || was_claimed(place));
+        if waiter.claims != needs {
+            let before = self.queue.replace_claims(position, needs.clone());
+            self.unclaim(shards, position, user.as_ref(), &before);
+            self.claim(shards, position, user.as_ref(), &needs);
         }
-
-        // Add new accounts before removing old ones, so that no account is dropped in between.
-        let new = blockers.effects.without(&before.effects);
-        let old = before.effects.without(&blockers.effects);
-        // Where only the amount differs, the old claim goes first, because there is one claim per account.
-        let (same, gone) = old.clone().partition(|old| new.as_slice().iter().any(|new| new.place == old.place));
-        self.in_doubt.unclaim(shards, position, txn_age, &same);
-        self.in_doubt.claim(shards, position, txn_age, &new);
-        self.in_doubt.unclaim(shards, position, txn_age, &gone);
-
-        self.queue.set_blockers(position, blockers);
-        for effect in old.as_slice() {
-            self.wake(shards, WaitPoint::Account(effect.place), Some(position));
+        if point != point_before {
+            self.queue.change_line(position, point);
+            self.wake(point_before, Some(position));
         }
     }
 
@@ -300,17 +312,17 @@ impl Admission {
         self.queue.extend_deadline(position, deadline);
     }
 
-    /// Registers a waiting operation at the accounts and locks of `at`.
-    fn claim(&mut self, shards: &mut Shards, position: QueuePosition, txn_age: TxnAge, at: &LockSet) {
-        self.in_doubt.claim(shards, position, txn_age, &at.effects);
-        self.locks.claim(position, txn_age, at.locks());
+    /// Registers a waiting operation at its accounts and locks.
+    fn claim(&mut self, shards: &mut Shards, position: QueuePosition, user: Option<&UserNumber>, claims: &LockSet) {
+        self.in_doubt.claim(shards, position, &claims.effects);
+        self.locks.claim(position, user, claims.locks());
     }
 
-    /// What an operation that cannot proceed waits for: its locks, and the accounts that block it.
-    fn blockers(&self, shards: &Shards, needs: &LockSet) -> LockSet {
-        let at = needs.with_effects(self.in_doubt.blocking_effects(shards, &needs.effects));
-        assert!(!at.is_empty(), "a waiting operation waits for something");
-        at
+    /// Reverses [`Admission::claim`], and wakes the later operations that the claims may have blocked.
+    fn unclaim(&mut self, shards: &mut Shards, position: QueuePosition, user: Option<&UserNumber>, claims: &LockSet) {
+        self.in_doubt.unclaim(shards, position, &claims.effects);
+        self.locks.unclaim(position, user, claims.locks());
+        self.wake_all(claims, Some(position));
     }
 
     /// Loads the next waiting operation of a snapshot.
@@ -320,8 +332,11 @@ impl Admission {
         row: (QueuePosition, QueuedOperation),
     ) -> Result<(), InvalidRow> {
         let (position, waiter) = row;
-        let txn_age = waiter.txn_age;
-        let at = waiter.blockers.clone();
+        let user = waiter.kind.user().copied();
+        let claims = waiter.claims.clone();
+        if !claims.wait_points().any(|point| point == waiter.waits_at) {
+            return Err("a waiter in the line of something that it does not need");
+        }
         match &waiter.kind {
             QueuedKind::Read(account, place) if shards.lookup(*account) != AccountLookup::Local(*place) => {
                 return Err("a read of an account that is not where it says");
@@ -330,8 +345,8 @@ impl Admission {
             _ => {}
         }
         self.queue.load(position, waiter)?;
-        self.in_doubt.load_claim(shards, position, txn_age, &at.effects)?;
-        self.locks.claim(position, txn_age, at.locks());
+        self.in_doubt.load_claim(shards, position, &claims.effects)?;
+        self.locks.claim(position, user.as_ref(), claims.locks());
         Ok(())
     }
 
@@ -355,33 +370,37 @@ impl Admission {
 
 /// Operations are reconsidered when something that they wait for changes.
 impl Admission {
-    /// The next operation to reconsider, and the account or part that changed.
-    pub(crate) fn next_woken(&mut self) -> Option<(QueuePosition, WaitPoint)> {
-        self.woken.pop()
+    /// The next operation to reconsider.
+    pub(crate) fn next_woken(&mut self) -> Option<QueuePosition> {
+        self.woken.pop_first()
     }
 
     /// Puts back what [`next_woken`](Self::next_woken) has returned.
-    pub(crate) fn wake_again(&mut self, position: QueuePosition, wait_point: WaitPoint) {
-        self.woken.schedule(wait_point, position);
+    pub(crate) fn wake_again(&mut self, position: QueuePosition) {
+        self.woken.insert(position);
     }
 
-    /// Schedules all operations that wait at `wait_point` for reconsideration, starting after `after`.
-    pub(crate) fn wake(&mut self, shards: &Shards, wait_point: WaitPoint, after: Option<QueuePosition>) {
-        let next = match wait_point {
-            WaitPoint::Account(place) => self.in_doubt.at(shards, place).and_then(|busy| busy.next_claim(after)),
-            WaitPoint::Part(part) => self.locks.next_waiting(part, after),
-        };
-        if let Some(position) = next {
-            self.woken.schedule(wait_point, position);
+    /// Wakes the first operation in each line of an account that has changed.
+    #[inline]
+    pub(crate) fn wake_account(&mut self, place: AccountRef) {
+        if self.queue.len() > 0 {
+            for point in WaitPoint::of_account(place) {
+                self.wake(point, None);
+            }
         }
     }
 
-    fn wake_all(&mut self, shards: &Shards, needs: &LockSet, after: Option<QueuePosition>) {
-        if self.queue.len() == 0 {
-            return;
-        }
-        for wait_point in needs.wait_points() {
-            self.wake(shards, wait_point, after);
+    /// Wakes the first operation in a line, if it is behind the one that has `left`. An earlier one did not wait for
+    /// that.
+    fn wake(&mut self, point: WaitPoint, left: Option<QueuePosition>) {
+        self.woken.extend(self.queue.first_in_line(point).filter(|first| left < Some(*first)));
+    }
+
+    fn wake_all(&mut self, needs: &LockSet, left: Option<QueuePosition>) {
+        if self.queue.len() > 0 {
+            for point in needs.wait_points() {
+                self.wake(point, left);
+            }
         }
     }
 

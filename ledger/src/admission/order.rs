@@ -1,63 +1,100 @@
-//! Orders operations by age and queue position.
+//! The order of waiting operations, and the points at which they wait.
 
-use drachma_protocol::ids::{Age, TxnId};
-use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_tags};
 
-/// The age of an operation; smaller is older. The transaction's identity makes it unique.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct TxnAge {
-    /// Assigned once, and kept in retries.
-    pub(crate) age: Age,
-    /// Breaks ties.
-    pub(crate) txn: TxnId,
-}
+use crate::shards::AccountRef;
 
-wire_struct!(TxnAge { age, txn });
-
-/// The kind of a waiting operation, which determines its priority.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub(crate) enum PriorityClass {
-    /// A read, which waits until nothing in its account is in doubt.
-    Read,
-    Prepare,
-    /// An operation within this group.
-    Local,
-}
-
-impl Encode for PriorityClass {
-    fn encode(&self, out: &mut Vec<u8>) {
-        (*self as u8).encode(out);
-    }
-}
-
-impl Decode for PriorityClass {
-    fn decode(reader: &mut Reader<'_>) -> Result<PriorityClass, DecodeError> {
-        match reader.uint()? {
-            0 => Ok(PriorityClass::Read),
-            1 => Ok(PriorityClass::Prepare),
-            2 => Ok(PriorityClass::Local),
-            tag => Err(DecodeError::Tag(tag)),
-        }
-    }
-}
-
+/// A position in a group's queue. Smaller is earlier.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(crate) struct QueuePosition {
-    pub(crate) class: PriorityClass,
+    /// False for freezes, and for reads of an account, which go to the front.
+    pub(crate) is_ordinary: bool,
     /// A sequence number, in the order of arrival.
     pub(crate) arrival: u64,
 }
 
-wire_struct!(QueuePosition { class, arrival });
+wire_struct!(QueuePosition { is_ordinary, arrival });
 
-/// The waiting operations that an operation may not overtake. Without this rule, a stream of small debits could starve
-/// a large one.
+impl QueuePosition {
+    /// Behind all waiting operations.
+    pub(crate) const BACK: QueuePosition = QueuePosition { is_ordinary: true, arrival: u64::MAX };
+    /// Ahead of all ordinary operations.
+    pub(crate) const FRONT: QueuePosition = QueuePosition { is_ordinary: false, arrival: u64::MAX };
+}
+
+/// Determines the waiting operations that an operation may not overtake. Without this rule, a stream of small debits
+/// could starve a large one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum WaitersAhead {
-    /// All: for a new operation within this group.
-    All,
-    /// All prepares, and older operations within this group: for a new prepare.
-    Older(TxnAge),
-    /// The operations before this position in the queue: for an operation that is itself waiting.
-    Before(QueuePosition),
+pub(crate) struct Turn {
+    /// Its position, or the one that it would get.
+    pub(crate) position: QueuePosition,
+    /// Whether it would stay in doubt. An operation within the group ends at once, so it cannot delay a waiting read.
+    pub(crate) reserves: bool,
+}
+
+impl Turn {
+    /// A new operation within this group.
+    pub(crate) const LOCAL: Turn = Turn { position: QueuePosition::BACK, reserves: false };
+    /// A new prepare, or a side of a bundled transfer.
+    pub(crate) const PREPARE: Turn = Turn { position: QueuePosition::BACK, reserves: true };
+
+    pub(crate) fn at(self, position: QueuePosition) -> Turn {
+        Turn { position, ..self }
+    }
+}
+
+/// Why an operation waits at an account. Each reason has its own line, so that a credit does not wait behind a debit
+/// that lacks funds.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Obstacle {
+    /// It needs an account with nothing in doubt.
+    InDoubt,
+    /// The account is locked, or an earlier operation waits for a lock on it.
+    Locked,
+    /// A balance rule or an overflow depends on transactions in doubt, or on earlier operations.
+    Headroom,
+    /// One of its own conditions depends on transactions in doubt, or it could break one of theirs.
+    Bound,
+}
+
+wire_tags!(Obstacle { 1 => InDoubt, 2 => Locked, 3 => Headroom, 4 => Bound });
+
+/// Where an operation waits. Keys or parts with the same hash share a line, which only makes an operation wait for an
+/// earlier one.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum WaitPoint {
+    Account(AccountRef, Obstacle),
+    /// The hash of a key.
+    Key(u64),
+    /// The hash of a part: for conflicts with a range, and for holds and new accounts.
+    Part(u64),
+}
+
+impl WaitPoint {
+    pub(super) fn of_account(place: AccountRef) -> [WaitPoint; 4] {
+        [Obstacle::InDoubt, Obstacle::Locked, Obstacle::Headroom, Obstacle::Bound]
+            .map(|obstacle| WaitPoint::Account(place, obstacle))
+    }
+}
+
+impl Encode for WaitPoint {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            WaitPoint::Account(place, obstacle) => (1u8, (place, obstacle)).encode(out),
+            WaitPoint::Key(hash) => (2u8, hash).encode(out),
+            WaitPoint::Part(hash) => (3u8, hash).encode(out),
+        }
+    }
+}
+
+impl Decode for WaitPoint {
+    fn decode(reader: &mut Reader<'_>) -> Result<WaitPoint, DecodeError> {
+        reader.array_of(2)?;
+        match reader.uint()? {
+            1 => Decode::decode(reader).map(|(place, obstacle)| WaitPoint::Account(place, obstacle)),
+            2 => u64::decode(reader).map(WaitPoint::Key),
+            3 => u64::decode(reader).map(WaitPoint::Part),
+            tag => Err(DecodeError::Tag(tag)),
+        }
+    }
 }

@@ -1,23 +1,22 @@
 //! The queue of waiting operations: one per group, bounded and deterministic, with deadlines in log time.
 //!
-//! There are three priority classes, each in order of arrival:
+//! Operations are in order of arrival, except that freezes and reads of an account go to the front. A read holds
+//! nothing, and there it catches the first moment at which nothing is in doubt.
 //!
-//! 1. Reads. They are reconsidered before anything is granted, so they catch the moment at which nothing is in doubt.
-//! 2. Prepares. One waits only if it is older than everything that blocks it.
-//! 3. Single-group operations. They may wait for anything, so a prepare that queued behind them could deadlock through
-//!    them.
+//! Each operation also stands in the *line* of one [point](WaitPoint) that blocks it. A change there only wakes the
+//! first in line, and the next one follows when that has left the line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_protocol::ids::{AccountId, CommandRef, TxnId};
+use drachma_protocol::ids::{AccountId, CommandRef, TransferId, TxnId};
 use drachma_protocol::model::{ContentDigest, Grant, REQUESTERS_LIMIT, Transaction, Transfer};
 use drachma_protocol::share::Pool;
 use drachma_protocol::time::LogTime;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use super::lock_set::{AccountEffects, LockSet};
-use super::order::{PriorityClass, QueuePosition, TxnAge};
+use super::order::{QueuePosition, WaitPoint};
 use crate::collections::table::Table;
 use crate::collections::usage::UsageByUser;
 use crate::digest::DigestSum;
@@ -65,19 +64,20 @@ pub(crate) enum QueuedKind {
     Transfer(Box<QueuedTransfer>),
     /// A transaction within this group.
     Transaction(Box<QueuedTransaction>),
-    /// A prepare; [`CommitRecords`](crate::commit::CommitRecords) has its content.
-    Prepare(TxnId),
+    /// A prepare and its user; [`CommitRecords`](crate::commit::CommitRecords) has its content.
+    Prepare(TxnId, UserNumber),
     /// A read of an account, on behalf of all clients that want it.
     Read(AccountId, AccountRef),
 }
 
 impl QueuedKind {
-    /// The user of a transfer or a transaction. Coordinators limit a user's prepares, and reads are shared.
-    fn user(&self) -> Option<&UserNumber> {
+    /// The user whose share it takes. Reads are shared.
+    pub(super) fn user(&self) -> Option<&UserNumber> {
         let user = match self {
             QueuedKind::Transfer(waiting) => &waiting.by,
             QueuedKind::Transaction(waiting) => &waiting.by,
-            QueuedKind::Prepare(_) | QueuedKind::Read(..) => return None,
+            QueuedKind::Prepare(_, by) => by,
+            QueuedKind::Read(..) => return None,
         };
         Some(user).filter(|user| **user != UserNumber::NONE)
     }
@@ -88,7 +88,7 @@ impl Encode for QueuedKind {
         match self {
             QueuedKind::Transfer(waiting) => (1u8, waiting).encode(out),
             QueuedKind::Transaction(waiting) => (2u8, waiting).encode(out),
-            QueuedKind::Prepare(txn) => (3u8, txn).encode(out),
+            QueuedKind::Prepare(txn, by) => (3u8, (txn, by)).encode(out),
             QueuedKind::Read(account, place) => (4u8, (account, place)).encode(out),
         }
     }
@@ -100,7 +100,7 @@ impl Decode for QueuedKind {
         match reader.uint()? {
             1 => Decode::decode(reader).map(QueuedKind::Transfer),
             2 => Decode::decode(reader).map(QueuedKind::Transaction),
-            3 => TxnId::decode(reader).map(QueuedKind::Prepare),
+            3 => Decode::decode(reader).map(|(txn, by)| QueuedKind::Prepare(txn, by)),
             4 => Decode::decode(reader).map(|(account, place)| QueuedKind::Read(account, place)),
             tag => Err(DecodeError::Tag(tag)),
         }
@@ -110,30 +110,35 @@ impl Decode for QueuedKind {
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedOperation {
     pub(crate) kind: QueuedKind,
-    pub(crate) txn_age: TxnAge,
     pub(crate) deadline: LogTime,
-    /// The accounts and locks that it waits for.
-    pub(crate) blockers: LockSet,
+    /// Its needs, which later operations must leave room for.
+    pub(crate) claims: LockSet,
+    /// The point in whose line it stands.
+    pub(crate) waits_at: WaitPoint,
     /// The recipients of the result; only for transfers and transactions within this group.
     pub(crate) requesters: Vec<Requester>,
 }
-wire_struct!(QueuedOperation { kind, txn_age, deadline, blockers, requesters });
+wire_struct!(QueuedOperation { kind, deadline, claims, waits_at, requesters });
 
 impl QueuedOperation {
+    /// How much of its user's share it takes.
+    fn places(&self) -> usize {
+        self.requesters.len().max(1)
+    }
+
     pub(crate) fn digest(&self, position: QueuePosition, sum: &mut DigestSum) {
-        // The blockers are derived from the rest of the state.
-        let QueuedOperation { kind, txn_age, deadline, blockers: _, requesters } = self;
-        let class = position.class as u8;
+        // The claims and the point follow from the same entries as the rest of the state.
+        let QueuedOperation { kind, deadline, claims: _, waits_at: _, requesters } = self;
         let arrival = position.arrival;
-        let (tag, account, content, by) = match kind {
-            QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
-            QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),
-            QueuedKind::Read(account, _) => (3, *account, 0, UserNumber::NONE),
-            QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest.checksum(), waiting.by),
+        let (tag, txn, content, by) = match kind {
+            QueuedKind::Transfer(waiting) => {
+                (1u8, TxnId::from(&waiting.transfer), waiting.transfer.checksum(), waiting.by)
+            }
+            QueuedKind::Prepare(txn, by) => (2, *txn, 0, *by),
+            QueuedKind::Read(account, _) => (3, TxnId { id: TransferId(0), first: *account }, 0, UserNumber::NONE),
+            QueuedKind::Transaction(waiting) => (4, waiting.txn, waiting.digest.checksum(), waiting.by),
         };
-        let head: [&dyn Encode; 4] = [&class, &arrival, &txn_age.age, &txn_age.txn];
-        let rest: [&dyn Encode; 4] = [deadline, &tag, &account, &(content, by)];
-        sum.row(b'w', &[head, rest].concat());
+        sum.row(b'w', &[&position, deadline, &tag, &txn, &content, &by]);
         for (number, requester) in requesters.iter().enumerate() {
             let number = number as u64;
             sum.row(b'q', &[&arrival, &number, &requester.command, &requester.index, &requester.is_unbatched]);
@@ -151,6 +156,7 @@ impl SectionRow for (QueuePosition, Arc<QueuedOperation>) {
 pub(crate) struct WaitQueue {
     limit: usize,
     waiters: BTreeMap<QueuePosition, Arc<QueuedOperation>>,
+    lines: BTreeMap<WaitPoint, BTreeSet<QueuePosition>>,
     by_id: Table<TxnId, QueuePosition>,
     reads: Table<AccountId, QueuePosition>,
     expiry: BTreeSet<(LogTime, QueuePosition)>,
@@ -169,6 +175,7 @@ impl WaitQueue {
         WaitQueue {
             limit,
             waiters: BTreeMap::new(),
+            lines: BTreeMap::new(),
             by_id: Table::new(seed, 64),
             reads: Table::new(seed, 64),
             expiry: BTreeSet::new(),
@@ -190,11 +197,10 @@ impl WaitQueue {
         Pool { limit: self.limit, used: self.waiters.len() + self.attached, own }
     }
 
-    /// Whether a transaction fits into its user's share of the queue's length and memory.
-    pub(crate) fn has_capacity_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
+    /// Whether a transaction fits into its user's share of the queue's memory.
+    pub(crate) fn has_memory_for(&self, queued: &QueuedTransaction, by: &Grant) -> bool {
         let own = self.bytes_of.get(&queued.by).copied().unwrap_or(0);
-        let memory = Pool { limit: BYTES_LIMIT, used: self.bytes, own: Some(own) };
-        by.may_take(1, self.pool_for(queued.by)) && by.may_take(queued.transaction.memory(), memory)
+        by.may_take(queued.transaction.memory(), Pool { limit: BYTES_LIMIT, used: self.bytes, own: Some(own) })
     }
 
     /// Whether even the reserve is used up.
@@ -218,9 +224,9 @@ impl WaitQueue {
         assert!(self.bytes == 0 || !self.waiters.is_empty(), "only waiting transactions take memory");
     }
 
-    pub(crate) fn next_position(&mut self, class: PriorityClass) -> QueuePosition {
+    pub(crate) fn next_position(&mut self, is_ordinary: bool) -> QueuePosition {
         self.arrivals += 1;
-        QueuePosition { class, arrival: self.arrivals }
+        QueuePosition { is_ordinary, arrival: self.arrivals }
     }
 
     pub(crate) fn insert(&mut self, position: QueuePosition, waiter: QueuedOperation) {
@@ -234,11 +240,12 @@ impl WaitQueue {
                 self.by_id.insert(waiting.txn, position)
             }
             QueuedKind::Read(account, _) => self.reads.insert(*account, position),
-            QueuedKind::Prepare(_) => None,
+            QueuedKind::Prepare(..) => None,
         };
         assert!(before.is_none(), "only one operation waits under an id");
+        self.lines.entry(waiter.waits_at).or_default().insert(position);
         self.expiry.insert((waiter.deadline, position));
-        self.requesters_by_user.add(waiter.kind.user(), waiter.requesters.len());
+        self.requesters_by_user.add(waiter.kind.user(), waiter.places());
         let before = self.waiters.insert(position, Arc::new(waiter));
         assert!(before.is_none(), "each waiting operation has its own position");
     }
@@ -246,7 +253,8 @@ impl WaitQueue {
     pub(crate) fn remove(&mut self, position: QueuePosition) -> Option<QueuedOperation> {
         let waiter = Arc::unwrap_or_clone(self.waiters.remove(&position)?);
         assert!(self.expiry.remove(&(waiter.deadline, position)), "every waiting operation expires");
-        self.requesters_by_user.remove(waiter.kind.user(), waiter.requesters.len());
+        self.leave_line(waiter.waits_at, position);
+        self.requesters_by_user.remove(waiter.kind.user(), waiter.places());
         match &waiter.kind {
             QueuedKind::Transfer(waiting) => {
                 self.by_id.remove(&TxnId::from(&waiting.transfer));
@@ -262,7 +270,7 @@ impl WaitQueue {
             QueuedKind::Read(account, _) => {
                 self.reads.remove(account);
             }
-            QueuedKind::Prepare(_) => {}
+            QueuedKind::Prepare(..) => {}
         }
         Some(waiter)
     }
@@ -271,9 +279,33 @@ impl WaitQueue {
         self.waiters.get(&position).map(|waiter| &**waiter)
     }
 
-    /// Updates what an operation waits for.
-    pub(crate) fn set_blockers(&mut self, position: QueuePosition, blockers: LockSet) {
-        self.waiter(position).blockers = blockers;
+    /// Replaces the claims of an operation, and returns the old ones.
+    pub(super) fn replace_claims(&mut self, position: QueuePosition, claims: LockSet) -> LockSet {
+        std::mem::replace(&mut self.waiter(position).claims, claims)
+    }
+
+    /// Moves an operation to another line, where it keeps its position.
+    pub(super) fn change_line(&mut self, position: QueuePosition, point: WaitPoint) {
+        let before = std::mem::replace(&mut self.waiter(position).waits_at, point);
+        self.leave_line(before, position);
+        self.lines.entry(point).or_default().insert(position);
+    }
+
+    fn leave_line(&mut self, point: WaitPoint, position: QueuePosition) {
+        let line = self.lines.get_mut(&point).expect("every waiting operation stands in a line");
+        assert!(line.remove(&position), "an operation stands in the line that it was put in");
+        if line.is_empty() {
+            self.lines.remove(&point);
+        }
+    }
+
+    /// The first operation of each line, with the length of the line.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = (QueuePosition, usize)> {
+        self.lines.values().filter_map(|line| Some((*line.first()?, line.len())))
+    }
+
+    pub(super) fn first_in_line(&self, point: WaitPoint) -> Option<QueuePosition> {
+        self.lines.get(&point)?.first().copied()
     }
 
     fn waiter(&mut self, position: QueuePosition) -> &mut QueuedOperation {
@@ -334,6 +366,7 @@ impl WaitQueue {
         let WaitQueue {
             limit: _,
             waiters,
+            lines: _,
             by_id: _,
             reads: _,
             expiry: _,
@@ -348,7 +381,7 @@ impl WaitQueue {
 
     pub(crate) fn prepares(&self) -> impl Iterator<Item = (QueuePosition, TxnId)> {
         self.waiters.iter().filter_map(|(position, waiter)| match &waiter.kind {
-            QueuedKind::Prepare(txn) => Some((*position, *txn)),
+            QueuedKind::Prepare(txn, _) => Some((*position, *txn)),
             _ => None,
         })
     }
@@ -361,14 +394,14 @@ impl WaitQueue {
     pub(crate) fn load(&mut self, position: QueuePosition, waiter: QueuedOperation) -> Result<(), InvalidRow> {
         let attached = match &waiter.kind {
             QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => waiter.requesters.len().checked_sub(1),
-            QueuedKind::Prepare(_) | QueuedKind::Read(..) => waiter.requesters.is_empty().then_some(0),
+            QueuedKind::Prepare(..) | QueuedKind::Read(..) => waiter.requesters.is_empty().then_some(0),
         };
         let attached = attached.ok_or("a waiter without a requester, or with one that cannot be notified")?;
         let known = match &waiter.kind {
             QueuedKind::Transfer(waiting) => self.by_id.get(&TxnId::from(&waiting.transfer)),
             QueuedKind::Transaction(waiting) => self.by_id.get(&waiting.txn),
             QueuedKind::Read(account, _) => self.reads.get(account),
-            QueuedKind::Prepare(_) => None,
+            QueuedKind::Prepare(..) => None,
         };
         let last = self.waiters.last_key_value().map(|(last, _)| *last);
         if known.is_some() || last.is_some_and(|last| last >= position) || position.arrival > self.arrivals {

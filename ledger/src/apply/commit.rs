@@ -33,12 +33,12 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{LogTime, Moment};
+use drachma_protocol::time::{Moment, Span};
 
 use crate::access::{AccessCheck, AccessError, must_not_wait};
 use crate::admission::Admissibility;
 use crate::admission::lock_set::LockSet;
-use crate::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use crate::admission::order::{QueuePosition, Turn};
 use crate::admission::queue::QueuedKind;
 use crate::apply::decoded::DecodedAction;
 use crate::apply::needs::LockSetBuilder;
@@ -59,6 +59,30 @@ use crate::shards::reserve::check_action;
 use crate::shards::scope::has_share;
 use crate::state::LedgerState;
 use crate::users::{Stamp, UserNumber};
+
+/// How a prepare may wait.
+#[derive(Clone, Copy)]
+struct Patience {
+    /// Whether its attempt asks the groups in ascending order.
+    is_ordered: bool,
+    /// The time until its coordinator stops waiting for votes.
+    remaining: Span,
+}
+
+impl Patience {
+    /// Whether the attempt can hold nothing in a higher group while it waits here.
+    fn may_wait(self, held: &Participation, shards: &Shards) -> bool {
+        let mut higher = held.participants.groups().filter(|group| *group > shards.group());
+        planted!(Bug::WaitsInAnyGroup => true, else self.is_ordered)
+            || !higher.any(|group| held.participants.has_data_in(group, &held.action, shards.map()))
+    }
+
+    /// The longest wait. It leaves time for the other groups, and for the vote to arrive. Otherwise, under overload,
+    /// each prepare would get its turn just as its coordinator gives up.
+    fn limit(self) -> Span {
+        Span(self.remaining.0 - self.remaining.0 / 4)
+    }
+}
 
 /// The vote on a transaction whose needs here could not be determined.
 fn vote_for_error(error: &OperationError) -> VoteKind {
@@ -110,7 +134,7 @@ impl LedgerState {
         let values = prepared.map(|held| vote_replies(held.scope(&self.shards), &held.action)).unwrap_or_default();
         // A repeated yes reports its original moment, which is the one that holds back the watermark.
         let at = prepared.map_or_else(|| self.clock.tick(), |held| held.since);
-        ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
+        ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote, at, values })
     }
 
     /// Coordinator: begins a transaction. `decoded` is `None` if its action is malformed.
@@ -122,7 +146,6 @@ impl LedgerState {
     ) {
         let Begin { txn, attempt, .. } = begin;
         let Some(decoded) = decoded else { return outputs.push(ApplyOutput::Txn(TxnOutput::Void { txn, attempt })) };
-        self.clock.observe_age(begin.age.counter);
 
         // Summarise the state of the id, and look it up in the decision table.
         let known = self.view().prior_outcome(txn, decoded.digest);
@@ -165,15 +188,16 @@ impl LedgerState {
     /// Creates the coordinator's record for a new attempt, and votes on this group's own part.
     fn begin_attempt(&mut self, begin: Begin, decoded: DecodedAction, outputs: &mut Vec<ApplyOutput>) {
         let DecodedAction { action, digest, record: cached } = decoded;
-        let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
+        let Begin { txn, attempt, is_ordered, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
+        let patience = Patience { is_ordered, remaining: deadline };
         // The deadline travels as a duration, because the log times of different groups cannot be compared.
         let deadline = self.clock.time + deadline;
 
         let record = CoordinatedTxn {
             txn,
             attempt,
-            age,
+            is_ordered,
             participants: participants.clone(),
             action: action.clone(),
             deadline,
@@ -192,7 +216,6 @@ impl LedgerState {
             txn,
             attempt,
             participants,
-            txn_age: TxnAge { age, txn },
             action: action.clone(),
             digest,
             needs: LockSet::default(),
@@ -201,7 +224,7 @@ impl LedgerState {
             by: number,
             claim: CapacityClaim::default(),
         };
-        outputs.push(match self.evaluate_prepare(held, &by, deadline) {
+        outputs.push(match self.evaluate_prepare(held, &by, patience) {
             Some(vote) => self.cast_vote(txn, attempt, &action, vote),
             None => ApplyOutput::Txn(TxnOutput::Queued { txn, attempt }),
         });
@@ -214,8 +237,7 @@ impl LedgerState {
         decoded: DecodedAction,
         outputs: &mut Vec<ApplyOutput>,
     ) {
-        let Prepare { txn, attempt, age, participants, action: _, deadline, by: grant } = prepare;
-        self.clock.observe_age(age.counter);
+        let Prepare { txn, attempt, is_ordered, participants, action: _, deadline, by: grant } = prepare;
         if attempt.home == self.shards.group() {
             return; // This group decides it, and prepares its own part with the `Begin`.
         }
@@ -235,7 +257,6 @@ impl LedgerState {
                 txn,
                 attempt,
                 participants,
-                txn_age: TxnAge { age, txn },
                 action: action.clone(),
                 digest,
                 needs: LockSet::default(),
@@ -244,7 +265,7 @@ impl LedgerState {
                 by: self.users.number(grant.user()),
                 claim: CapacityClaim::default(),
             };
-            let vote = self.vote_on(row, new, &grant, self.clock.time + deadline);
+            let vote = self.vote_on(row, new, &grant, Patience { is_ordered, remaining: deadline });
             if vote.is_none() && matches!(row, PrepareRow::Fresh | PrepareRow::Replace) {
                 outputs.push(ApplyOutput::Txn(TxnOutput::Queued { txn, attempt }));
             }
@@ -256,12 +277,12 @@ impl LedgerState {
     }
 
     /// Executes a row of the prepare table. Returns `None` if there is no vote to send now.
-    fn vote_on(&mut self, row: PrepareRow, new: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
+    fn vote_on(&mut self, row: PrepareRow, new: Participation, by: &Grant, patience: Patience) -> Option<VoteKind> {
         match row {
             PrepareRow::Committed => Some(VoteKind::AlreadyCommitted),
             PrepareRow::Rejected(reason) => Some(VoteKind::No(reason.into())),
             PrepareRow::Conflict => Some(VoteKind::No(Reason::IdConflict.into())),
-            PrepareRow::Busy | PrepareRow::Unresolved => Some(VoteKind::Die),
+            PrepareRow::Busy | PrepareRow::Unresolved => Some(VoteKind::InProgress),
             PrepareRow::Repeat => Some(VoteKind::Yes),
             PrepareRow::Quiet | PrepareRow::Stale => None,
             PrepareRow::Fresh | PrepareRow::Replace => {
@@ -275,7 +296,7 @@ impl LedgerState {
                     else AccessCheck::cross_group(self, by).action(new.txn, &new.action)
                 );
                 match allowed {
-                    Ok(()) => self.evaluate_prepare(new, by, deadline),
+                    Ok(()) => self.evaluate_prepare(new, by, patience),
                     Err(error) => Some(error.into()),
                 }
             }
@@ -283,7 +304,7 @@ impl LedgerState {
     }
 
     /// Votes on a new attempt; returns `None` if it waits.
-    fn evaluate_prepare(&mut self, mut held: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
+    fn evaluate_prepare(&mut self, mut held: Participation, by: &Grant, patience: Patience) -> Option<VoteKind> {
         let listed = held.listed(&self.shards);
         if !has_share(&self.shards, listed, &held.action) {
             // Some of the data assigned to this group has moved. No other group would lock or apply it.
@@ -303,26 +324,24 @@ impl LedgerState {
         };
         held.needs = needs;
 
-        let txn_age = held.txn_age;
         let needs = &held.needs;
-        match self.admission.decide(&self.shards, needs, WaitersAhead::Older(txn_age)) {
+        let transaction = held.action.transaction();
+        let mut turn = Turn::PREPARE;
+        match self.admission.decide_new(&self.shards, needs, transaction, &mut turn) {
             Admissibility::Never(reason) => {
                 Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason)))
             }
-            // Yield to an older read, which needs a moment with nothing in doubt.
-            _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Admissibility::Now => Some(self.vote_admitted(held)),
-            // Wait-die: waiting for an older transaction could close a cycle across groups.
-            Admissibility::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
-            Admissibility::Later if self.admission.queue().is_full() || !self.admission.may_queue(needs) => {
-                Some(VoteKind::Expired)
-            }
-            Admissibility::Later if held.action.transaction().is_some_and(|whole| must_not_wait(whole, by)) => {
+            // Waiting could close a cycle across groups.
+            Admissibility::Later if !patience.may_wait(&held, &self.shards) => Some(VoteKind::Blocked),
+            Admissibility::Later if !self.admission.may_queue(needs, turn, held.by, by) => Some(VoteKind::Expired),
+            Admissibility::Later if transaction.is_some_and(|whole| must_not_wait(whole, by)) => {
                 Some(VoteKind::Expired)
             }
             Admissibility::Later => {
-                let kind = QueuedKind::Prepare(held.txn);
-                let position = self.enqueue(PriorityClass::Prepare, kind, txn_age, Vec::new(), deadline, needs);
+                let kind = QueuedKind::Prepare(held.txn, held.by);
+                let deadline = self.clock.time + patience.limit();
+                let position = self.admission.enqueue(&mut self.shards, kind, None, needs.clone(), turn, deadline);
                 held.waiting = Some(position);
                 self.commits.insert_waiting(held);
                 None
@@ -367,7 +386,7 @@ impl LedgerState {
         // The locks keep everything that was checked unchanged until the decision. The timestamp is taken now, not on
         // arrival: the commit must sort after the changes that it has waited for, and above any watermark reported
         // meanwhile.
-        self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
+        self.admission.hold(&mut self.shards, &held.needs, held.txn, self.clock.applied);
         held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.tick());
         self.commits.insert_prepared(held, &self.shards);
         VoteKind::Yes
@@ -380,7 +399,7 @@ impl LedgerState {
             Some(position) => {
                 self.admission.dequeue(&mut self.shards, position);
             }
-            None => self.admission.release(&mut self.shards, &held.needs, held.txn_age, self.clock.applied),
+            None => self.admission.release(&mut self.shards, &held.needs, held.txn, self.clock.applied),
         }
         Some(held)
     }
@@ -396,7 +415,6 @@ impl LedgerState {
     /// Reconsiders a waiting prepare after a change.
     pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
-        let txn_age = held.txn_age;
         let attempt = held.attempt;
         let by = held.by;
 
@@ -414,12 +432,9 @@ impl LedgerState {
             return stop_waiting(self, position, outputs);
         }
 
-        // Wait-die applies again, because an older transaction may have been prepared since.
-        let refused = match self.admission.decide(&self.shards, &needs, WaitersAhead::Before(position)) {
-            Admissibility::Later if self.admission.may_keep_waiting(&self.shards, &needs, txn_age) => {
-                return self.admission.keep_waiting(&mut self.shards, position, &needs);
-            }
-            Admissibility::Later => Some(VoteKind::Die),
+        let turn = Turn::PREPARE.at(position);
+        let refused = match self.admission.decide(&self.shards, &needs, turn) {
+            Admissibility::Later => return self.admission.keep_waiting(&mut self.shards, turn, needs),
             Admissibility::Never(reason) => {
                 Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason)))
             }

@@ -264,7 +264,7 @@ pub(super) fn evict_waiter(state: &mut LedgerState, position: QueuePosition, out
     let restriction = match &waiter.kind {
         QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => None,
         QueuedKind::Read(account, _) => shards.account_restriction([*account]),
-        QueuedKind::Prepare(txn) => {
+        QueuedKind::Prepare(txn, _) => {
             let held = state.commits.held(*txn).expect("a waiting prepare is held");
             moves::attempt_restriction(shards, held.listed(shards), &held.action)
         }
@@ -283,7 +283,7 @@ fn is_drained(state: &LedgerState, payload: MovePayload<'_>) -> bool {
         QueuedKind::Transaction(queued) => {
             queued.transaction.subjects().any(|subject| payload.has_subject(&state.shards, subject))
         }
-        QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
+        QueuedKind::Prepare(..) | QueuedKind::Read(..) => false,
     };
     state.commits.in_progress_at(&state.shards, payload).next().is_none() && !state.admission.queue().iter().any(waits)
 }

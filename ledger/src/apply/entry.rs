@@ -27,7 +27,6 @@ use super::decoded::{CommandEnd, DecodedAction, DecodedEntry, DecodedTransaction
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::admission::budget::EntryBudget;
-use crate::admission::lock_set::WaitPoint;
 use crate::admission::order::QueuePosition;
 use crate::admission::queue::{QueuedKind, Requester};
 use crate::history;
@@ -211,8 +210,8 @@ impl LedgerState {
         // command, and before the next item of a batch.
         if cursor.expiring {
             cursor.expiring = self.expire_one(outputs);
-        } else if let Some((position, wait_point)) = self.admission.next_woken() {
-            wake(self, position, wait_point, outputs);
+        } else if let Some(position) = self.admission.next_woken() {
+            wake(self, position, outputs);
         } else if let Some(start) = cursor.start.take() {
             self.apply_leader_start(start, cursor);
         } else if let Some(members) = cursor.members.take() {
@@ -496,26 +495,25 @@ fn apply_move_command(
 }
 
 /// Reconsiders a waiting operation, once the pages that it needs are in memory.
-fn wake(state: &mut LedgerState, position: QueuePosition, wait_point: WaitPoint, outputs: &mut Vec<ApplyOutput>) {
+fn wake(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
     let before = history::prefetch::savepoint(&state.history);
     prefetch::waiter(state, position);
     if state.history.lacks_pages() {
-        return state.admission.wake_again(position, wait_point);
+        return state.admission.wake_again(position);
     }
     state.reconsider(position, outputs);
     history::prefetch::release(&mut state.history, before);
     limit_waiting(state, position, outputs);
-    state.admission.wake(&state.shards, wait_point, Some(position));
 }
 
 /// Charges for an operation that was reconsidered and still waits, and evicts it if the entry has had too many of
-/// those. Otherwise a batch of credits to one account would recheck every waiter there once per credit.
+/// those. Otherwise a batch of credits to one account would recheck a large transaction there once per credit.
 fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
     let steps = match state.admission.queue().get(position).map(|waiter| &waiter.kind) {
         None | Some(QueuedKind::Read(..)) => return, // An account has at most one read.
         Some(QueuedKind::Transfer(_)) => 0,
         Some(QueuedKind::Transaction(waiting)) => waiting.transaction.steps(),
-        Some(QueuedKind::Prepare(txn)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
+        Some(QueuedKind::Prepare(txn, _)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
     };
     if !state.admission.budget.charge_recheck(steps) {
         stop_waiting(state, position, outputs);

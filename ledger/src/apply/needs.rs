@@ -11,6 +11,7 @@ use drachma_protocol::model::{
 use drachma_protocol::planted::planted;
 use smallvec::SmallVec;
 
+use crate::admission::bounds::Bound;
 use crate::admission::in_doubt::check_new_account;
 use crate::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
 use crate::admission::locks::Lock;
@@ -33,6 +34,7 @@ pub(super) struct LockSetBuilder<'a> {
     keys: SmallVec<[KeyUse; 4]>,
     // Locks on ranges of keys, pending transfers, and ids of accounts.
     others: Vec<Lock>,
+    bounds: Vec<Bound>,
     // The accounts that the transaction creates here, and its effects on them. No other operation can use them before.
     created: BTreeMap<AccountId, (NewAccount, AccountEffect)>,
     // Whether some of the transaction's data is outside the scope.
@@ -66,6 +68,7 @@ impl<'a> LockSetBuilder<'a> {
             positions: BTreeMap::new(),
             keys: SmallVec::new(),
             others: Vec::new(),
+            bounds: Vec::new(),
             created: BTreeMap::new(),
             elsewhere: false,
         }
@@ -102,7 +105,7 @@ impl<'a> LockSetBuilder<'a> {
         }
         // The order decides which account a rejection blames.
         self.effects.as_mut_slice().sort_unstable_by_key(|effect| effect.place);
-        LockSet::new(self.effects, self.others)
+        LockSet::new(self.effects, self.others, self.bounds)
     }
 
     fn lock_keys(&mut self) {
@@ -151,12 +154,12 @@ impl<'a> LockSetBuilder<'a> {
             return Err(OperationError::Rejected(rejection));
         }
 
-        // Creations come first, because operations may use the new accounts. Conditions lock what they read, so that
-        // they still hold at the commit.
+        // Creations come first, because operations may use the new accounts. Conditions lock or bound what they read,
+        // so that they still hold at the commit.
         transaction.creations().try_for_each(|new| needs.creation(new))?;
         for (index, condition) in (0..).zip(&transaction.conditions) {
             match condition.subject() {
-                Some(Subject::Account(account)) => needs.read(account).map_err(|error| {
+                Some(Subject::Account(account)) => needs.condition(condition, account).map_err(|error| {
                     error.map(|rejection| Rejection { blame: Some(RejectionCause::Condition(index)), ..rejection })
                 })?,
                 Some(Subject::Key(key)) => planted!(Bug::ConditionUnlocked => {}, else needs.key(key, false)),
@@ -288,6 +291,16 @@ impl<'a> LockSetBuilder<'a> {
     fn read(&mut self, account: AccountId) -> Result<(), OperationError> {
         if let Some(place) = self.account(account)? {
             self.effect(place).read = true;
+        }
+        Ok(())
+    }
+
+    /// Adds a condition on an account.
+    fn condition(&mut self, condition: &Condition, account: AccountId) -> Result<(), OperationError> {
+        if let Some(place) = self.account(account)? {
+            let bound = Bound::of(condition, place);
+            self.effect(place).read |= bound.is_none();
+            self.bounds.extend(bound);
         }
         Ok(())
     }

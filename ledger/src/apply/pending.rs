@@ -12,8 +12,7 @@ use drachma_protocol::time::Span;
 
 use super::balances::BalanceLegs;
 use crate::admission::Admissibility;
-use crate::admission::lock_set::WaitPoint;
-use crate::admission::order::WaitersAhead;
+use crate::admission::order::Turn;
 use crate::apply::needs::LockSetBuilder;
 use crate::output::{ApplyOutput, TxnOutput};
 use crate::shards::accounts::AccountLookup;
@@ -79,7 +78,7 @@ impl LedgerState {
     pub(super) fn mark_changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
         for place in debit.into_iter().chain(credit) {
             self.shards.touch(place, self.clock.applied);
-            self.admission.wake(&self.shards, WaitPoint::Account(place), None);
+            self.admission.wake_account(place);
         }
     }
 
@@ -106,7 +105,7 @@ impl LedgerState {
         // A prepared capture may still commit, and frozen data must keep matching its seal. In both cases, try again
         // later.
         let free = match LockSetBuilder::of_action(self, &Action::from(expire), self.shards.scope(None)) {
-            Ok(needs) => self.admission.decide(&self.shards, &needs, WaitersAhead::All) == Admissibility::Now,
+            Ok(needs) => self.admission.decide(&self.shards, &needs, Turn::LOCAL) == Admissibility::Now,
             Err(_) => false,
         };
         let restriction = planted!(

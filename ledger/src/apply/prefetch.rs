@@ -56,7 +56,7 @@ pub(super) fn waiter(state: &mut LedgerState, position: QueuePosition) {
     let LedgerState { history, shards, admission, commits, .. } = state;
     match admission.queue().get(position).map(|waiter| &waiter.kind) {
         Some(QueuedKind::Transaction(waiting)) => referenced_ids(history, shards, &waiting.transaction),
-        Some(QueuedKind::Prepare(txn)) => {
+        Some(QueuedKind::Prepare(txn, _)) => {
             if let Some(held) = commits.held(*txn) {
                 of_action(history, shards, &held.action);
             }
@@ -181,7 +181,7 @@ impl<'a> CacheWarmer<'a> {
         let mut held = Vec::with_capacity(self.ending.len());
         held.extend(self.ending.iter().filter_map(|txn| commits.held(*txn)));
         for attempt in &held {
-            black_box((attempt.txn_age, attempt.attempt, attempt.digest, attempt.waiting, attempt.claim.key_bytes));
+            black_box((attempt.txn, attempt.attempt, attempt.digest, attempt.waiting, attempt.claim.key_bytes));
             black_box((attempt.participants.groups().next(), attempt.needs.effects.as_slice().first().copied()));
         }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use drachma_protocol::ids::{Age, TransferId, TxnId};
+use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::message::client::TransactionDone;
 use drachma_protocol::model::{ContentDigest, Outcome, Reason, Reply, TransferResult};
 use drachma_protocol::time::LogTime;
@@ -14,7 +14,7 @@ use super::{capacity, names};
 use crate::access::{AccessCheck, must_not_wait};
 use crate::admission::Admissibility;
 use crate::admission::lock_set::LockSet;
-use crate::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use crate::admission::order::{QueuePosition, Turn};
 use crate::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::apply::needs::LockSetBuilder;
 use crate::history::records::EncodedRecord;
@@ -80,7 +80,8 @@ impl LedgerState {
             Ok(_) => return Some(TransferResult::Retry.into()),
             Err(error) => return Some(self.fail_transaction(&queued, &error)),
         };
-        match self.admission.decide(&self.shards, &needs, WaitersAhead::All) {
+        let mut turn = Turn::LOCAL;
+        match self.admission.decide_new(&self.shards, &needs, Some(transaction), &mut turn) {
             Admissibility::Never(reason) => {
                 Some(self.fail_transaction(&queued, &rejection_error(self, &needs, reason)))
             }
@@ -88,14 +89,15 @@ impl LedgerState {
             Admissibility::Later if must_not_wait(transaction, &author.grant) => Some(TransferResult::Retry.into()),
             Admissibility::Later => {
                 // A draining shard takes no new waiters, because they would delay its handover.
-                let has_capacity = self.admission.queue().has_capacity_for(&queued, &author.grant);
-                if !self.admission.may_queue(&needs) || !has_capacity || restriction.is_some() {
+                let has_capacity = self.admission.may_queue(&needs, turn, queued.by, &author.grant)
+                    && self.admission.queue().has_memory_for(&queued, &author.grant);
+                if !has_capacity || restriction.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
-                self.clock.ages = self.clock.ages.saturating_add(1);
-                let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: txn.id }, txn };
+                // The client must still be listening when it learns what the transaction has waited for.
+                let deadline = LogTime(deadline.0 - deadline.0.saturating_sub(self.clock.time.0) / 16);
                 let kind = QueuedKind::Transaction(Box::new(queued));
-                self.enqueue(PriorityClass::Local, kind, txn_age, vec![requester], deadline, &needs);
+                self.admission.enqueue(&mut self.shards, kind, Some(requester), needs, turn, deadline);
                 None
             }
         }
@@ -106,7 +108,7 @@ impl LedgerState {
         let (outcome, replayed) = self.view().prior_outcome(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.get(txn) } else { None };
         let decision = names::stored_decision(self, txn, outcome);
-        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision })
+        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision, waited_for: None })
     }
 
     /// Reconsiders a waiting transaction after a change.
@@ -116,12 +118,13 @@ impl LedgerState {
         queued: QueuedTransaction,
         outputs: &mut Vec<ApplyOutput>,
     ) {
+        let turn = Turn::LOCAL.at(position);
         // The ids of its transfers may have been used meanwhile.
         let result = match LockSetBuilder::of_transaction(self, &queued.transaction, self.shards.scope(None)) {
             Err(error) => self.fail_transaction(&queued, &error),
             Ok(needs) if !self.admission.try_charge_locks(queued.by, &needs) => TransferResult::Retry.into(),
-            Ok(needs) => match self.admission.decide(&self.shards, &needs, WaitersAhead::Before(position)) {
-                Admissibility::Later => return self.admission.keep_waiting(&mut self.shards, position, &needs),
+            Ok(needs) => match self.admission.decide(&self.shards, &needs, turn) {
+                Admissibility::Later => return self.admission.keep_waiting(&mut self.shards, turn, needs),
                 Admissibility::Never(reason) => self.fail_transaction(&queued, &rejection_error(self, &needs, reason)),
                 Admissibility::Now if self.admission.budget.try_admit(queued.by, &queued.transaction) => {
                     self.run_transaction(&queued, &needs, None)
@@ -186,6 +189,6 @@ impl LedgerState {
             self.replies.insert(txn, &replies, self.clock.date);
         }
         let result = TransferResult::Done(Outcome::Committed);
-        TransactionDone { result, replayed: false, replies: Some(replies), decision }
+        TransactionDone { result, replayed: false, replies: Some(replies), decision, waited_for: None }
     }
 }

@@ -1,6 +1,6 @@
 //! Applies single-group operations: transfers, reads through the log, and queued operations.
 
-use drachma_protocol::ids::{AccountId, Age, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::message::client::{TransactionDone, TransactionItem};
 use drachma_protocol::message::command::ReadCommand;
 use drachma_protocol::message::txn::VoteKind;
@@ -13,8 +13,8 @@ use super::balances::BalanceLegs;
 use super::needs;
 use crate::access::AccessCheck;
 use crate::admission::Admissibility;
-use crate::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
-use crate::admission::order::{PriorityClass, QueuePosition, TxnAge, WaitersAhead};
+use crate::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
+use crate::admission::order::{QueuePosition, Turn};
 use crate::admission::queue::{QueuedKind, QueuedTransfer, Requester};
 use crate::history::footprint::Footprint;
 use crate::history::outcomes::assert_open;
@@ -122,7 +122,7 @@ impl LedgerState {
             Err(OperationError::Rejected(rejection)) => return self.reject_transfer(transfer, rejection, by),
         };
 
-        match self.admission.decide_effects(&self.shards, &effects, WaitersAhead::All) {
+        match self.admission.decide_effects(&self.shards, &effects, Turn::LOCAL) {
             Admissibility::Never(reason) => {
                 self.reject_transfer(transfer, self.admission.rejection(&self.shards, &effects, reason), by)
             }
@@ -136,11 +136,9 @@ impl LedgerState {
                 SubmitResult::now(TransferResult::Retry)
             }
             Admissibility::Later => {
-                self.clock.ages = self.clock.ages.saturating_add(1);
-                let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
                 let kind = QueuedKind::Transfer(Box::new(QueuedTransfer { transfer: *transfer, effects, by }));
-                self.enqueue(PriorityClass::Local, kind, txn_age, vec![requester], deadline, &needs);
+                self.admission.enqueue(&mut self.shards, kind, Some(requester), needs, Turn::LOCAL, deadline);
                 SubmitResult::Waiting
             }
         }
@@ -162,7 +160,7 @@ impl LedgerState {
             let same = match &waiter.kind {
                 QueuedKind::Transfer(waiting) => waiting.transfer.digest() == digest(),
                 QueuedKind::Transaction(waiting) => waiting.digest == digest(),
-                QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
+                QueuedKind::Prepare(..) | QueuedKind::Read(..) => false,
             };
             same && self.admission.attach(position, requester)
         } else if self.commits.is_in_progress(txn) {
@@ -218,22 +216,9 @@ impl LedgerState {
             post::check(&self.shards, posting, transaction.is_none());
             for place in posting.places() {
                 self.shards.touch(place, self.clock.applied);
-                self.admission.wake(&self.shards, WaitPoint::Account(place), None);
+                self.admission.wake_account(place);
             }
         }
-    }
-
-    /// Adds an operation to the queue, which must not be full.
-    pub(crate) fn enqueue(
-        &mut self,
-        class: PriorityClass,
-        kind: QueuedKind,
-        txn_age: TxnAge,
-        requesters: Vec<Requester>,
-        deadline: LogTime,
-        needs: &LockSet,
-    ) -> QueuePosition {
-        self.admission.enqueue(&mut self.shards, class, (kind, txn_age, requesters), deadline, needs)
     }
 
     /// Reconsiders a waiting operation after a change, if it still waits.
@@ -248,19 +233,19 @@ impl LedgerState {
                     outputs.push(ApplyOutput::Read(account, Some(self.shards.scope(None).account(place))));
                 }
             }
-            QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, position, outputs),
+            QueuedKind::Prepare(txn, _) => self.reconsider_prepare(*txn, position, outputs),
             QueuedKind::Transfer(waiting) => {
                 let QueuedTransfer { transfer, effects, by } = (**waiting).clone();
-                let rejection =
-                    match self.admission.decide_effects(&self.shards, &effects, WaitersAhead::Before(position)) {
-                        // The period may have been closed while the transfer waited.
-                        _ if self.admission.fences.check(&transfer).is_err() => Some(Reason::PeriodClosed.into()),
-                        Admissibility::Later => {
-                            return self.admission.keep_waiting(&mut self.shards, position, &effects.into());
-                        }
-                        Admissibility::Never(reason) => Some(self.admission.rejection(&self.shards, &effects, reason)),
-                        Admissibility::Now => None,
-                    };
+                let turn = Turn::LOCAL.at(position);
+                let rejection = match self.admission.decide_effects(&self.shards, &effects, turn) {
+                    // The period may have been closed while the transfer waited.
+                    _ if self.admission.fences.check(&transfer).is_err() => Some(Reason::PeriodClosed.into()),
+                    Admissibility::Later => {
+                        return self.admission.keep_waiting(&mut self.shards, turn, effects.into());
+                    }
+                    Admissibility::Never(reason) => Some(self.admission.rejection(&self.shards, &effects, reason)),
+                    Admissibility::Now => None,
+                };
 
                 let waiter = self.admission.dequeue(&mut self.shards, position);
                 let stamp = self.clock.stamp(by, TxnId::from(&transfer));
@@ -314,7 +299,8 @@ impl LedgerState {
         let Some(position) = self.admission.queue().expired(self.clock.time) else {
             return self.expire_pending(outputs);
         };
-        stop_waiting(self, position, outputs);
+        let waited_for = self.awaited_subject(position);
+        evict(self, position, waited_for, outputs);
         true
     }
 
@@ -340,13 +326,11 @@ impl LedgerState {
         } else if self.admission.queue().is_full() || self.shards.account_restriction([account]).is_some() {
             outputs.push(ApplyOutput::ReadExpired(account));
         } else {
-            self.clock.ages = self.clock.ages.saturating_add(1);
-            let txn = TxnId { id: TransferId(0), first: account };
-            let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: TransferId(0) }, txn };
             let mut effects = AccountEffects::default();
             effects.push(AccountEffect { place, read: true, ..AccountEffect::default() });
             let kind = QueuedKind::Read(account, place);
-            self.enqueue(PriorityClass::Read, kind, txn_age, Vec::new(), deadline, &effects.into());
+            let turn = Turn::LOCAL.at(QueuePosition::FRONT);
+            self.admission.enqueue(&mut self.shards, kind, None, effects.into(), turn, deadline);
         }
     }
 }
@@ -371,12 +355,20 @@ pub(super) fn store_outcome(
 
 /// Removes an operation from the queue without an outcome, and asks its requesters to retry.
 pub(super) fn stop_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
+    evict(state, position, None, outputs);
+}
+
+/// As [`stop_waiting`]. After a deadline, `waited_for` is the index of the subject that blocked the operation.
+fn evict(state: &mut LedgerState, position: QueuePosition, waited_for: Option<u32>, outputs: &mut Vec<ApplyOutput>) {
     let waiter = state.admission.dequeue(&mut state.shards, position);
     match waiter.kind {
         QueuedKind::Read(account, _) => outputs.push(ApplyOutput::ReadExpired(account)),
-        QueuedKind::Prepare(txn) => state.end_prepare(txn, VoteKind::Expired, outputs),
+        QueuedKind::Prepare(txn, _) => {
+            state.end_prepare(txn, waited_for.map_or(VoteKind::Expired, VoteKind::TimedOut), outputs)
+        }
         QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => {
-            state.notify_requesters(&waiter.requesters, false, &TransferResult::Retry.into(), outputs);
+            let done = TransactionDone { waited_for, ..TransferResult::Retry.into() };
+            state.notify_requesters(&waiter.requesters, false, &done, outputs);
         }
     }
 }

@@ -35,7 +35,7 @@ use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use crate::admission::lock_set::LockSet;
-use crate::admission::order::{QueuePosition, TxnAge};
+use crate::admission::order::QueuePosition;
 use crate::admission::queue::{Requester, WaitQueue};
 use crate::collections::table::Table;
 use crate::collections::usage::UsageByUser;
@@ -59,7 +59,6 @@ pub(crate) struct Participation {
     pub(crate) attempt: Attempt,
     /// All participating groups, the coordinator first.
     pub(crate) participants: Participants,
-    pub(crate) txn_age: TxnAge,
     pub(crate) action: Action,
     pub(crate) digest: ContentDigest,
     pub(crate) needs: LockSet,
@@ -71,7 +70,7 @@ pub(crate) struct Participation {
     pub(crate) by: UserNumber,
     pub(crate) claim: CapacityClaim,
 }
-wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by; claim });
+wire_struct!(Participation { txn, attempt, participants, action, digest, needs, since, waiting, by; claim });
 
 /// The storage capacity that a yes vote has reserved. It is stored because it depends on the state at the time of the
 /// vote. The capacity for holds can be recomputed from the transaction.
@@ -546,22 +545,10 @@ impl CommitRecords {
 impl SectionRow for Participation {
     fn digest(&self, sum: &mut DigestSum) {
         // The action has its own digest, and the needs are derived from it.
-        let Participation {
-            txn,
-            attempt,
-            participants,
-            txn_age,
-            action: _,
-            digest,
-            needs: _,
-            since,
-            waiting,
-            by,
-            claim,
-        } = self;
+        let Participation { txn, attempt, participants, action: _, digest, needs: _, since, waiting, by, claim } = self;
         let arrival = waiting.map_or(0, |position| position.arrival);
         let names: [&dyn Encode; 3] = [txn, attempt, participants];
-        let rest: [&dyn Encode; 6] = [&txn_age.age, digest, since, &arrival, by, claim];
+        let rest: [&dyn Encode; 5] = [digest, since, &arrival, by, claim];
         sum.row(b'd', &[&names[..], &rest[..]].concat());
     }
 }
@@ -573,7 +560,7 @@ impl SectionRow for CoordinatorRecord {
         let CoordinatedTxn {
             txn,
             attempt,
-            age,
+            is_ordered,
             participants,
             action: _,
             deadline,
@@ -585,7 +572,7 @@ impl SectionRow for CoordinatorRecord {
             by,
         } = record;
         let requester_count = requesters.len() as u64;
-        let names: [&dyn Encode; 5] = [txn, attempt, age, participants, by];
+        let names: [&dyn Encode; 5] = [txn, attempt, is_ordered, participants, by];
         let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, at, swapped, &requester_count];
         sum.row(b'c', &[&names[..], &rest[..]].concat());
     }

@@ -60,7 +60,7 @@ pub enum PrepareRow {
     Rejected(Reason),
     /// `prepare-3`: the id has an outcome with other content: vote no, because of the conflict.
     Conflict,
-    /// `prepare-4`: this group itself has an operation in progress under the id: vote `Die`.
+    /// `prepare-4`: this group itself has an operation in progress under the id: vote `InProgress`.
     Busy,
     /// `prepare-5`: the id is new: evaluate the prepare.
     Fresh,
@@ -73,7 +73,7 @@ pub enum PrepareRow {
     Replace,
     /// `prepare-9`: the attempt is older than the one held, so this is a late copy: no response.
     Stale,
-    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `Die`. A prepare is sent
+    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `InProgress`. A prepare is sent
     /// together with its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted.
     /// If the older one was committed and its resolve is late, discarding it would lose one side of the transaction.
     Unresolved,

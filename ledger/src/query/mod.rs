@@ -29,6 +29,7 @@ pub(crate) mod sums;
 pub(crate) mod timeline;
 pub(crate) mod totals;
 mod updates;
+pub(crate) mod waits;
 
 use drachma_protocol::ids::Ballot;
 use drachma_protocol::message::command::Capacity;
@@ -120,10 +121,5 @@ impl<'a> LedgerView<'a> {
     /// The ballot of the last applied `LeaderStart`.
     pub fn leader(self) -> Ballot {
         self.state.clock.leader
-    }
-
-    /// The Lamport clock that assigns ages to transactions.
-    pub fn age_counter(self) -> u64 {
-        self.state.clock.ages
     }
 }

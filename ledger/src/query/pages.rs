@@ -177,6 +177,7 @@ impl LedgerView<'_> {
             total: (self.state.commits.held_len() + bundles.held_len()) as u64,
             waiting: self.state.admission.queue().len() as u64,
             date: self.state.clock.date,
+            contended: self.contended(),
         }
     }
 

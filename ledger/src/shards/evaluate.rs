@@ -5,6 +5,7 @@ use drachma_protocol::model::{
     Action, Condition, KEY_LIMIT, Key, LedgerSetting, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection,
     RejectionCause, Reply, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
+use drachma_protocol::planted::planted;
 use drachma_protocol::wire::codec::Nothing;
 
 use super::accounts::AccountLookup;
@@ -26,7 +27,11 @@ pub(crate) struct Evaluation {
 
 /// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
 pub(crate) fn evaluate_prepared(scope: ShardScope<'_>, transaction: &Transaction) -> Evaluation {
-    debug_assert_eq!(failing_condition(scope, transaction), None, "what a prepared transaction depends on is locked");
+    let is_unprotected = planted!(Bug::FloorsNotKept => true, Bug::ConditionIgnoresDoubt => true, else false);
+    debug_assert!(
+        is_unprotected || failing_condition(scope, transaction).is_none(),
+        "what a prepared transaction depends on is locked or bounded"
+    );
     let mut evaluation = Evaluation::default();
     evaluate_operations(scope, transaction, &mut evaluation)
         .expect("a prepared transaction can be applied, because its locks are held");

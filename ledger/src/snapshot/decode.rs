@@ -609,7 +609,7 @@ fn load_held(state: &mut LedgerState, held: Participation) -> Result<(), Invalid
         return Err("a transaction held twice");
     }
     if held.waiting.is_none() {
-        state.admission.load_held(&mut state.shards, &held.needs, held.txn_age)?;
+        state.admission.load_held(&mut state.shards, &held.needs, held.txn)?;
     }
     state.commits.load_held(held, &state.shards)
 }

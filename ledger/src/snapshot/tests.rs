@@ -63,10 +63,7 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
         (two.time(), two.view().leader(), two.view().members()),
         "{what}"
     );
-    assert_eq!(
-        (one.view().age_counter(), one.view().map().epoch, one.view().next_expiry()),
-        (two.view().age_counter(), two.view().map().epoch, two.view().next_expiry())
-    );
+    assert_eq!((one.view().map().epoch, one.view().next_expiry()), (two.view().map().epoch, two.view().next_expiry()));
 }
 
 /// Every list that a random history can contain.

@@ -1,8 +1,7 @@
 //! A ledger with two small groups, and commands for it: for the tests of this crate and of the roles.
 //!
-//! In calls such as `begin(transfer, 1, 60)` and `prepare(transfer, 1, 60)`, the first number is that of the attempt
-//! and the second is the age counter. A lower counter is older: under wait-die, an older transaction waits for a
-//! younger one, and a younger one votes `Die`. An empty list of votes usually means that the transaction waits.
+//! In calls such as `begin(transfer, 1)` and `prepare(transfer, 1)`, the number is that of the attempt, which is
+//! ordered. An empty list of votes usually means that the transaction waits.
 
 #![allow(clippy::unwrap_used, clippy::wildcard_imports, reason = "it is test code")]
 
@@ -10,7 +9,7 @@ pub mod moving;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, LeaderStart,
@@ -136,14 +135,14 @@ impl LedgerFixture {
     }
 
     /// Prepares a transfer as participant; returns the votes.
-    pub fn prepare(&mut self, transfer: Transfer, number: u64, counter: u64) -> Vec<VoteKind> {
-        let outputs = self.run_one(prepare(transfer, number, counter));
+    pub fn prepare(&mut self, transfer: Transfer, number: u64) -> Vec<VoteKind> {
+        let outputs = self.run_one(prepare(transfer, number));
         votes(&outputs)
     }
 
     /// Begins a transfer as coordinator, and leaves it undecided; returns the votes.
-    pub fn begin(&mut self, transfer: Transfer, number: u64, counter: u64) -> Vec<VoteKind> {
-        let outputs = self.run_one(begin(transfer, number, counter));
+    pub fn begin(&mut self, transfer: Transfer, number: u64) -> Vec<VoteKind> {
+        let outputs = self.run_one(begin(transfer, number));
         assert!(
             outputs.iter().any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::Begun { .. }))),
             "{outputs:?}"
@@ -262,15 +261,19 @@ pub fn participants(transfer: Transfer) -> Participants {
     Action::from(transfer).participants(&genesis(G1, LedgerLimits::default()).map)
 }
 
-fn age(transfer: &Transfer, counter: u64) -> Age {
-    Age { counter, id: transfer.id }
+/// Makes a `Begin` or `Prepare` that of a first attempt, which asks all groups at once. The others here are ordered.
+pub fn unordered(mut command: Command) -> Command {
+    if let Command::Begin(Begin { is_ordered, .. }) | Command::Prepare(Prepare { is_ordered, .. }) = &mut command {
+        *is_ordered = false;
+    }
+    command
 }
 
-pub fn prepare_within(transfer: Transfer, number: u64, counter: u64, deadline: Span) -> Command {
+pub fn prepare_within(transfer: Transfer, number: u64, deadline: Span) -> Command {
     Command::Prepare(Prepare {
         txn: TxnId::from(&transfer),
         attempt: attempt_at(home(transfer), number),
-        age: age(&transfer, counter),
+        is_ordered: true,
         participants: participants(transfer),
         action: transfer.into(),
         deadline,
@@ -281,19 +284,19 @@ pub fn prepare_within(transfer: Transfer, number: u64, counter: u64, deadline: S
 /// A ledger with a transfer to account 1 in doubt.
 pub fn with_credit_in_doubt() -> Ledger {
     let mut fixture = LedgerFixture::new(G1);
-    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1), [VoteKind::Yes]);
     fixture.ledger
 }
 
-pub fn prepare(transfer: Transfer, number: u64, counter: u64) -> Command {
-    prepare_within(transfer, number, counter, LONG)
+pub fn prepare(transfer: Transfer, number: u64) -> Command {
+    prepare_within(transfer, number, LONG)
 }
 
-pub fn begin(transfer: Transfer, number: u64, counter: u64) -> Command {
+pub fn begin(transfer: Transfer, number: u64) -> Command {
     Command::Begin(Begin {
         txn: TxnId::from(&transfer),
         attempt: attempt_at(home(transfer), number),
-        age: age(&transfer, counter),
+        is_ordered: true,
         participants: participants(transfer),
         action: transfer.into(),
         deadline: LONG,

@@ -110,7 +110,7 @@ fn with_moved(transfer: Transfer, moved_accounts: &[(u128, ShardId)]) -> Partici
 }
 
 fn prepare_with(transfer: Transfer, moved_accounts: &[(u128, ShardId)]) -> Command {
-    let Command::Prepare(command) = prepare(transfer, 1, 1) else { panic!("a prepare") };
+    let Command::Prepare(command) = prepare(transfer, 1) else { panic!("a prepare") };
     Command::Prepare(Prepare { participants: with_moved(transfer, moved_accounts), ..command })
 }
 
@@ -198,14 +198,14 @@ fn a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
 fn an_account_that_arrives_after_the_vote_is_not_posted_again() {
     let (mut g1, mut g2) = pair();
     let transfer = move_money(1, 1, 11, 4);
-    g1.begin(transfer, 1, 1);
-    g2.prepare(transfer, 1, 1);
+    g1.begin(transfer, 1);
+    g2.prepare(transfer, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_accounts(&[1], S1, &mut g1, &mut g2);
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!((g2.balance(1), g2.balance(11), g2.postings(1)), (6, 14, vec![1]));
     move_accounts(&[1], S0, &mut g2, &mut g1);
-    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted], "the pinned outcome has stayed");
+    assert_eq!(g2.prepare(transfer, 1), [VoteKind::AlreadyCommitted], "the pinned outcome has stayed");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn the_generation_of_an_account_grows_with_each_move() {
     move_accounts(&[1], S0, &mut g2, &mut g1);
     assert_eq!((g1.generation(S0), g2.generation(S1)), (9, 8));
     assert_ne!(version(&g1), before);
-    assert!(matches!(g1.run_one(begin(move_money(1, 1, 11, 4), 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
+    assert!(matches!(g1.run_one(begin(move_money(1, 1, 11, 4), 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
 }
 
 #[test]
@@ -234,12 +234,12 @@ fn only_the_accounts_of_a_move_drain_and_freeze() {
     let (mut g1, mut g2) = pair();
     let own = move_money(1, 1, 11, 4);
     let other = move_money(2, 2, 12, 4);
-    assert_eq!([g1.begin(own, 1, 1), g1.begin(other, 2, 2)], [[VoteKind::Yes]; 2]);
+    assert_eq!([g1.begin(own, 1), g1.begin(other, 2)], [[VoteKind::Yes]; 2]);
     let mut moving = start(&[1], S1, &mut g1, &mut g2);
     g1.step(MoveCommand::Drain(moving.attempt(1)));
     assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
     assert_eq!(
-        [g1.prepare(move_money(3, 13, 1, 1), 1, 3), g1.prepare(move_money(4, 13, 3, 1), 2, 4)],
+        [g1.prepare(move_money(3, 13, 1, 1), 1), g1.prepare(move_money(4, 13, 3, 1), 2)],
         [[VoteKind::Expired], [VoteKind::Yes]]
     );
     g1.decide(own, 1, Verdict::Commit);

@@ -6,7 +6,7 @@ use super::*;
 fn a_cascade_of_waiters_is_applied_in_slices() {
     let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 10);
-    fixture.begin(holder, 1, 1);
+    fixture.begin(holder, 1);
     // The transfers of 11 exceed the balance and are rejected at once. Those of 10 wait, and only one can commit.
     let batch: Vec<Transfer> = (0..5000).map(|id| move_money(100 + id, 1, 2, 11 - id % 2)).collect();
     let outputs = fixture.run_one(transfers(&batch));
@@ -28,7 +28,7 @@ fn a_cascade_of_waiters_is_applied_in_slices() {
 #[test]
 fn expiry_is_applied_in_slices() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 10), 1, 1);
+    fixture.begin(move_money(1, 1, 11, 10), 1);
     let batch: Vec<Transfer> = (0..1000).map(|id| move_money(100 + id, 1, 2, 10)).collect();
     fixture.run_one(transfers(&batch));
     let content = EntryContent::Commands(Vec::new());
@@ -44,7 +44,7 @@ fn expiry_is_applied_in_slices() {
 #[test]
 fn an_account_that_only_receives_does_not_wake_those_who_wait_to_pay_it() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 10), 1, 1);
+    fixture.begin(move_money(1, 1, 11, 10), 1);
     let batch: Vec<Transfer> = (0..1000).map(|id| move_money(100 + id, 1, 2, 10)).collect();
     fixture.run_one(transfers(&batch));
     let content = EntryContent::Commands(vec![transfers(&[move_money(2, 3, 2, 1)])]);

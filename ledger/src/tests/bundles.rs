@@ -168,7 +168,7 @@ fn an_id_is_in_progress_until_the_end_even_if_it_will_be_rejected() {
     let busy = vec![(0, BundleRefusal::Busy), (1, BundleRefusal::Busy)];
     assert_eq!(refusals(&g1.run_one(bundle(id(1, 2), &[good, poor]))), Some(busy));
     for transfer in [good, poor] {
-        let outputs = g1.run_one(begin(transfer, 1, 1));
+        let outputs = g1.run_one(begin(transfer, 1));
         assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
     }
     let refused = [(1, Verdict::Reject(Reason::ExceedsCredits.into()))];
@@ -195,7 +195,7 @@ fn a_commit_in_a_bundle_releases_a_stale_attempt_of_the_same_id() {
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     g2.run_one(bundle(id(1, 1), &[transfer]));
-    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::Yes], "the home says that an id is in progress once");
+    assert_eq!(g2.prepare(transfer, 1), [VoteKind::Yes], "the home says that an id is in progress once");
     assert!(is_ended(&g2.run_one(Command::BundleEnd(end(id(1, 1), &[transfer], &[])))));
     assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Abort)));
@@ -209,8 +209,8 @@ fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
     let mut g2 = LedgerFixture::new(G2);
     let first = move_money(1, 1, 11, 4);
     let other = [move_money(1, 1, 11, 5)];
-    g1.begin(first, 1, 1);
-    g2.prepare(first, 1, 1);
+    g1.begin(first, 1);
+    g2.prepare(first, 1);
     g1.decide(first, 1, Verdict::Commit);
     assert_eq!(refusals(&g1.run_one(bundle(id(1, 1), &other))).unwrap(), [(0, BundleRefusal::No(Reason::IdConflict))]);
     g2.run_one(bundle(id(1, 1), &other));

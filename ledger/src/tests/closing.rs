@@ -64,7 +64,7 @@ fn a_group_keeps_a_decision_until_it_is_acknowledged() {
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(G3);
     let transfer = move_money(1, 11, 1, 4);
-    g2.begin(transfer, 1, 1);
+    g2.begin(transfer, 1);
     g2.decide(transfer, 1, Verdict::Commit);
     move_shard(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g2), CloseResult::Busy);
@@ -109,9 +109,9 @@ fn a_closed_group_takes_nothing_on() {
     g2.ledger = reloaded(&mut g2);
     assert_eq!(g1.order(S0, MoveAction::Start(Destination::new(G2))), OrderResult::Accepted);
     assert_eq!(g2.step(MoveCommand::Expect(MoveDriver::offered(S0, &g1, HistoryCursor::default()).offer)), []);
-    assert_eq!(g2.prepare(move_money(1, 1, 11, 4), 1, 1), [VoteKind::Moved]);
+    assert_eq!(g2.prepare(move_money(1, 1, 11, 4), 1), [VoteKind::Moved]);
     assert_eq!(g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 4)])), []);
-    assert!(matches!(g2.run_one(begin(move_money(3, 11, 1, 4), 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
+    assert!(matches!(g2.run_one(begin(move_money(3, 11, 1, 4), 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     assert_eq!(g2.transfer(move_money(4, 11, 12, 4)), Some(TransferResult::Moved));
     assert_eq!(close(&mut g2), CloseResult::Closed, "it still has nothing");
 }

@@ -145,7 +145,7 @@ fn each_freeze_rejects_its_operations_and_force_overrides_it_for_debits() {
             assert_eq!(run(&mut fixture.clone(), operations), expected, "{operations:?} under {frozen}");
         }
         assert_eq!(fixture.transfer(move_money(5, 1, 2, 99)), Some(FROZEN));
-        assert_eq!(fixture.begin(move_money(6, 1, 11, 1), 1, 1), [VoteKind::No(Reason::Frozen.into())]);
+        assert_eq!(fixture.begin(move_money(6, 1, 11, 1), 1), [VoteKind::No(Reason::Frozen.into())]);
         let refused = refusals(&fixture.run_one(bundle(id(1, 1), &[move_money(7, 1, 11, 1)])));
         assert!(refused.is_some_and(|refusals| refusals.len() == 1), "a bundle passes {frozen}");
         fixture.time = 50;
@@ -168,7 +168,7 @@ fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
     assert_eq!((done(&outputs).map(|done| done.result), g1.balance(1)), (Some(COMMITTED), 6));
 
     let debit = move_money(4, 2, 11, 8);
-    assert_eq!(g1.begin(debit, 1, 1), [VoteKind::Yes]);
+    assert_eq!(g1.begin(debit, 1), [VoteKind::Yes]);
     assert_eq!(g1.transact(&transaction_of(5, &[force(2), pay(2, 3, 5)])), None);
     g1.ledger = reloaded(&mut g1);
     g1.decide(debit, 1, Verdict::Commit);

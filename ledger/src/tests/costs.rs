@@ -41,7 +41,7 @@ fn with_long_values(keys: std::ops::Range<u32>) -> LedgerFixture {
 }
 
 /// Applies an entry; returns its outputs, and the number of its steps.
-fn run_counting_steps(fixture: &mut LedgerFixture, commands: Vec<Command>) -> (Vec<ApplyOutput>, usize) {
+pub(super) fn run_counting_steps(fixture: &mut LedgerFixture, commands: Vec<Command>) -> (Vec<ApplyOutput>, usize) {
     let content = EntryContent::Commands(commands);
     let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
     fixture.ledger.begin(fixture.ledger.applied(), entry);
@@ -127,12 +127,12 @@ fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
     let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
     fixture.create(&[new(101)]);
     assert_eq!(fixture.transfer(move_money(1, 101, 1, 1_000_000)), Some(COMMITTED));
-    fixture.begin(move_money(2, 1, 11, 1_000_000), 1, 1);
+    fixture.begin(move_money(2, 1, 11, 1_000_000), 1);
     fixture.run_one(transfers(&(1000..2000).map(|id| move_money(id, 1, 2, 500_000)).collect::<Vec<_>>()));
     let credits: Vec<_> = (2000..2200).map(|id| move_money(id, 101, 1, 1)).collect();
     let (outputs, steps) = run_counting_steps(&mut fixture, vec![transfers(&credits)]);
-    assert!(steps < 20_000, "{steps}");
-    assert_eq!(late(&outputs).iter().filter(|(.., result)| *result == RETRY).count(), 1000);
+    assert!(steps < 1000, "{steps}");
+    assert_eq!(late(&outputs), [], "all keep their places");
     assert_eq!(fixture.balance(1), 1_000_210, "every credit is posted");
 }
 

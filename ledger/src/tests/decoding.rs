@@ -144,7 +144,7 @@ fn across(home: GroupId, number: usize) -> CrossGroupTxn {
 
 /// Bundled and single steps of g1, with 40 transactions to begin and 40 to prepare.
 fn first_steps() -> Vec<Command> {
-    let mut steps = vec![Command::Forget(Forget::default()), begin(move_money(1, 10, 11, 1), 100, 100)];
+    let mut steps = vec![Command::Forget(Forget::default()), begin(move_money(1, 10, 11, 1), 100)];
     steps.extend((0..39).map(|number| across(G1, number).begin()));
     steps.push(across(G1, 0).decide(Verdict::Commit, Vec::new()));
     steps.extend((0..39).map(|number| across(G2, number).prepare()));
@@ -253,6 +253,6 @@ fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     let small = encoded(60, vec![at_once(&payments(0..2))]);
     assert_eq!([small.len(), small.len() + 1].map(|least| tasks(least, small.clone())), [16, 0]);
     assert_eq!(tasks(0, encoded(60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
-    assert_eq!(tasks(0, encoded(60, vec![begin(move_money(1, 1, 11, 1), 1, 1)])), 0);
+    assert_eq!(tasks(0, encoded(60, vec![begin(move_money(1, 1, 11, 1), 1)])), 0);
     assert_eq!(tasks(0, encoded(60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
 }

@@ -71,11 +71,11 @@ fn a_fence_only_rises_and_needs_its_date_but_is_never_refused_for_room() {
 fn a_vote_from_before_the_fence_still_commits_and_holds_the_watermark_back_until_then() {
     let mut g2 = november(G2);
     let import = late_booking(1, 1, 11, 1);
-    assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes]);
+    assert_eq!(g2.prepare(import, 1), [VoteKind::Yes]);
     g2.fence(OCTOBER);
     let cut = g2.ledger.timeline().last().next();
     assert!(g2.ledger.timeline().watermark().timestamp < cut);
-    assert_eq!(g2.prepare(import, 1, 1), [VoteKind::Yes], "a yes is never taken back");
+    assert_eq!(g2.prepare(import, 1), [VoteKind::Yes], "a yes is never taken back");
     g2.resolve(import, 1, Verdict::Commit);
     assert_eq!((g2.balance(11), g2.ledger.timeline().watermark().timestamp >= cut), (11, true));
 }
@@ -131,11 +131,11 @@ fn a_retry_gets_its_stored_outcome() {
 fn waiting_operations_are_checked_against_a_new_fence() {
     let mut fixture = november(G1);
     let all = move_money(1, 1, 11, 10);
-    assert_eq!(fixture.begin(all, 1, 5), [VoteKind::Yes]);
+    assert_eq!(fixture.begin(all, 1), [VoteKind::Yes]);
     let transaction = transaction_of(3, &[Operation::Transfer(late_booking(0, 1, 2, 1))]);
     assert_eq!(fixture.transfer(late_booking(2, 1, 2, 1)), None);
     assert_eq!(fixture.transact(&transaction), None);
-    assert_eq!(fixture.begin(late_booking(4, 1, 11, 1), 2, 1), []);
+    assert_eq!(fixture.begin(late_booking(4, 1, 11, 1), 2), []);
     fixture.fence(OCTOBER);
     let outputs = fixture.decide(all, 1, Verdict::Abort);
     assert_eq!(votes(&outputs), [VoteKind::No(Reason::PeriodClosed.into())]);
@@ -147,7 +147,7 @@ fn waiting_operations_are_checked_against_a_new_fence() {
 fn votes_and_bundles_are_checked() {
     let mut g2 = november(G2);
     g2.fence(OCTOBER);
-    assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1, 1), [VoteKind::No(Reason::PeriodClosed.into())]);
+    assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1), [VoteKind::No(Reason::PeriodClosed.into())]);
     let outputs = g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 1), late_booking(3, 1, 11, 1)]));
     assert_eq!(refusals(&outputs), Some(vec![(1, BundleRefusal::No(Reason::PeriodClosed))]));
 }

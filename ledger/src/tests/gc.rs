@@ -217,7 +217,7 @@ fn a_participants_outcomes_outlive_garbage_collection() {
     let bundled = [move_money(IDS + 2, 11, 1, 3)];
     let id = BundleId { home: G2, target: G1, ..bundles::id(1, 1) };
     let end = Command::BundleEnd(bundles::end(id, &bundled, &[]));
-    g1.both(|fixture| (fixture.prepare(alone, 1, 1), fixture.resolve(alone, 1, Verdict::Commit)));
+    g1.both(|fixture| (fixture.prepare(alone, 1), fixture.resolve(alone, 1, Verdict::Commit)));
     g1.both(|fixture| (fixture.run_one(bundles::bundle(id, &bundled)), fixture.run_one(end.clone())));
     // Add rows after them, so that they are in chunks that garbage collection rewrites.
     for id in IDS + 3..IDS + 300 {
@@ -237,7 +237,7 @@ fn a_participants_outcomes_outlive_garbage_collection() {
     );
     assert!(g1.both(|fixture| bundles::is_ended(&fixture.run_one(end.clone()))));
     move_shard(S0, &mut g2, &mut g1);
-    assert_eq!(g1.both(|fixture| fixture.prepare(alone, 1, 1)), [VoteKind::AlreadyCommitted]);
+    assert_eq!(g1.both(|fixture| fixture.prepare(alone, 1)), [VoteKind::AlreadyCommitted]);
     g1.both(|fixture| {
         (
             fixture.resolve(alone, 1, Verdict::Commit),

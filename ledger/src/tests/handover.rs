@@ -112,13 +112,13 @@ fn shards_that_move_towards_each_other_drain_because_decisions_pass() {
     let (mut g1, mut g2) = pair();
     let east = move_money(1, 1, 11, 4);
     let west = move_money(2, 12, 2, 3);
-    assert_eq!([g1.begin(east, 1, 1), g2.prepare(east, 1, 1), g2.begin(west, 1, 2)], [[VoteKind::Yes]; 3]);
+    assert_eq!([g1.begin(east, 1), g2.prepare(east, 1), g2.begin(west, 1)], [[VoteKind::Yes]; 3]);
     let out = MoveDriver::start(S0, &mut g1, &mut g2);
     let back = MoveDriver::start(S1, &mut g2, &mut g1);
     g1.step(MoveCommand::Drain(out.attempt(1)));
     g2.step(MoveCommand::Drain(back.attempt(1)));
-    assert_eq!(g1.prepare(west, 1, 2), [VoteKind::Expired], "a new prepare does not wait");
-    assert!(matches!(g1.run_one(begin(move_money(3, 3, 13, 1), 1, 3))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
+    assert_eq!(g1.prepare(west, 1), [VoteKind::Expired], "a new prepare does not wait");
+    assert!(matches!(g1.run_one(begin(move_money(3, 3, 13, 1), 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     let votes = bundles::refusals(&g2.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(4, 3, 13, 1)])));
     assert_eq!(votes, Some(vec![(0, BundleRefusal::Later)]));
     assert_eq!(g1.transfer(move_money(5, 3, 4, 1)), Some(COMMITTED), "what needs no other group passes");
@@ -133,8 +133,8 @@ fn shards_that_move_towards_each_other_drain_because_decisions_pass() {
 #[test]
 fn draining_a_shard_expires_its_waiting_prepares() {
     let (mut g1, mut g2) = pair();
-    g1.begin(move_money(1, 1, 11, 10), 1, 5);
-    assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1, 1), []);
+    g1.begin(move_money(1, 1, 11, 10), 1);
+    assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1), []);
     let moving = MoveDriver::start(S0, &mut g1, &mut g2);
     let outputs = g1.step(MoveCommand::Drain(moving.attempt(1)));
     assert_eq!(votes(&outputs), [VoteKind::Expired]);
@@ -151,7 +151,7 @@ fn a_write_that_waits_keeps_its_place_and_the_shard_open() {
     // The in-doubt transfer is in the shard that stays.
     let held = move_money(1, 1, 11, 10);
     let waiting = move_money(2, 1, 101, 1);
-    g1.begin(held, 1, 1);
+    g1.begin(held, 1);
     assert_eq!(g1.transfer(waiting), None);
     let shard = g1.ledger.view().map().shard_of(waiting.credit).unwrap();
     let moving = MoveDriver::start(shard, &mut g1, &mut g2);

@@ -1,7 +1,7 @@
 //! Replays executions that would break the safety or liveness of a naive ledger.
 //!
-//! `begin` and `prepare` take a transfer, an attempt number and an age counter (lower is older). `late` returns the
-//! results of transfers that waited, as (slot, index in the batch, result).
+//! `begin` and `prepare` take a transfer and an attempt number. `late` returns the results of transfers that waited, as
+//! (slot, index in the batch, result).
 
 use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::model::Flags;
@@ -15,13 +15,13 @@ fn a_read_is_evaluated_where_nothing_is_in_doubt() {
     // posted meanwhile.
     let mut fixture = LedgerFixture::new(G1);
     let first = move_money(1, 11, 1, 5);
-    fixture.prepare(first, 1, 1);
+    fixture.prepare(first, 1);
     assert_eq!(fixture.run_one(read(1)), []);
     assert_eq!(fixture.transfer(move_money(2, 2, 1, 1)), Some(COMMITTED), "one-group transfers may pass");
     let second = move_money(3, 12, 1, 7);
-    assert_eq!(fixture.prepare(second, 1, 0), [VoteKind::Yes], "older than the read: it may pass");
-    assert_eq!(reads(&fixture.resolve(first, 1, Verdict::Commit)), [], "the second is in doubt");
-    assert_eq!(reads(&fixture.resolve(second, 1, Verdict::Commit)), [Some(23)]);
+    assert_eq!(fixture.prepare(second, 1), [], "it waits behind the read");
+    let outputs = fixture.resolve(first, 1, Verdict::Commit);
+    assert_eq!((reads(&outputs), votes(&outputs)), (vec![Some(16)], vec![VoteKind::Yes]));
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn a_credit_decided_elsewhere_is_not_ignored() {
     let mut fixture = LedgerFixture::new(G2);
     fixture.transfer(move_money(1, 11, 12, 10));
     let decided_in_g1 = move_money(2, 1, 11, 10);
-    fixture.prepare(decided_in_g1, 1, 1);
+    fixture.prepare(decided_in_g1, 1);
     assert_eq!(fixture.transfer(move_money(3, 11, 12, 5)), None, "neither rejected nor granted");
     assert_eq!(late(&fixture.resolve(decided_in_g1, 1, Verdict::Commit))[0].2, COMMITTED);
 }
@@ -37,8 +37,8 @@ fn a_credit_decided_elsewhere_is_not_ignored() {
 #[test]
 fn all_debits_in_doubt_count_together() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 4), 1, 1);
-    fixture.begin(move_money(2, 1, 11, 4), 1, 2);
+    fixture.begin(move_money(1, 1, 11, 4), 1);
+    fixture.begin(move_money(2, 1, 11, 4), 1);
     assert_eq!(fixture.transfer(move_money(3, 1, 2, 3)), None);
     assert_eq!(fixture.transfer(move_money(4, 1, 2, 11)), Some(rejected(Reason::ExceedsCredits)));
     fixture.decide(move_money(1, 1, 11, 4), 1, Verdict::Commit);
@@ -56,9 +56,8 @@ fn a_prepared_effect_is_always_applicable() {
     assert_eq!(fixture.transfer(move_money(900, 102, 101, u128::MAX - 10)), Some(COMMITTED));
     let a = move_money(1, 11, 101, 6);
     let b = move_money(2, 12, 101, 6);
-    assert_eq!(fixture.prepare(a, 1, 9), [VoteKind::Yes]);
-    assert_eq!(fixture.prepare(b, 1, 10), [VoteKind::Die], "it fits only if the first does not");
-    assert_eq!(fixture.prepare(b, 2, 8), [], "an older one may wait for that");
+    assert_eq!(fixture.prepare(a, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(b, 1), [], "it fits only if the first does not");
     assert_eq!(fixture.transfer(move_money(3, 1, 101, 5)), None, "so must a transfer");
     assert_eq!(fixture.transfer(move_money(4, 1, 101, 4)), Some(COMMITTED));
     let outputs = fixture.resolve(a, 1, Verdict::Commit);
@@ -71,20 +70,20 @@ fn a_prepared_effect_is_always_applicable() {
 fn a_delayed_abort_of_an_older_attempt_does_not_release_the_newer() {
     let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
-    assert_eq!(fixture.prepare(transfer, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(transfer, 1), [VoteKind::Yes]);
     assert_eq!(
-        fixture.prepare(transfer, 2, 1),
-        [VoteKind::Die],
+        fixture.prepare(transfer, 2),
+        [VoteKind::InProgress],
         "a participant that voted yes waits for the end of that attempt"
     );
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Abort)));
-    assert_eq!(fixture.prepare(transfer, 3, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(transfer, 3), [VoteKind::Yes]);
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Abort)));
     assert_eq!(fixture.ledger.view().in_doubt()[0].attempt, attempt(3));
     assert!(!is_resolved(&fixture.resolve(transfer, 1, Verdict::Commit)), "nor is the older one's commit taken for it");
     assert!(is_resolved(&fixture.resolve(transfer, 3, Verdict::Commit)));
     assert_eq!(fixture.balance(11), 15);
-    assert_eq!(fixture.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted]);
+    assert_eq!(fixture.prepare(transfer, 1), [VoteKind::AlreadyCommitted]);
 }
 
 #[test]
@@ -93,8 +92,8 @@ fn a_newer_attempt_does_not_end_one_that_may_be_committed() {
     // whose `Begin` outputs `Known`. Cleaning up attempt 2 must not cost attempt 1 its credit.
     let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
-    fixture.prepare(transfer, 1, 1);
-    assert_eq!(fixture.prepare(transfer, 2, 1), [VoteKind::Die]);
+    fixture.prepare(transfer, 1);
+    assert_eq!(fixture.prepare(transfer, 2), [VoteKind::InProgress]);
     assert!(is_resolved(&fixture.resolve(transfer, 2, Verdict::Abort)));
     assert!(is_resolved(&fixture.resolve(transfer, 2, Verdict::Reject(Reason::IdConflict.into()))));
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Commit)));
@@ -105,12 +104,12 @@ fn a_newer_attempt_does_not_end_one_that_may_be_committed() {
 fn a_begin_after_its_own_abort_is_void() {
     let mut fixture = LedgerFixture::new(G1);
     let transfer = move_money(1, 1, 11, 5);
-    fixture.begin(transfer, 1, 1);
+    fixture.begin(transfer, 1);
     fixture.decide(transfer, 1, Verdict::Abort);
     let void = |outputs: &[ApplyOutput]| matches!(outputs, [ApplyOutput::Txn(TxnOutput::Void { .. })]);
-    assert!(void(&fixture.run_one(begin(transfer, 1, 1))));
-    assert_eq!(fixture.begin(transfer, 2, 1), [VoteKind::Yes], "a newer attempt takes the record over");
-    assert!(void(&fixture.run_one(begin(transfer, 3, 1))), "while it is undecided, no other begins");
+    assert!(void(&fixture.run_one(begin(transfer, 1))));
+    assert_eq!(fixture.begin(transfer, 2), [VoteKind::Yes], "a newer attempt takes the record over");
+    assert!(void(&fixture.run_one(begin(transfer, 3))), "while it is undecided, no other begins");
     assert_eq!(fixture.decide(transfer, 1, Verdict::Abort), [], "the old attempt is gone");
     assert_eq!(decided(&fixture.decide(transfer, 2, Verdict::Commit)), Some(Verdict::Commit));
 }
@@ -119,15 +118,15 @@ fn a_begin_after_its_own_abort_is_void() {
 fn a_prepare_repeated_after_the_end_is_answered_from_the_record() {
     let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
-    fixture.prepare(transfer, 1, 1);
+    fixture.prepare(transfer, 1);
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Commit)));
-    assert_eq!(fixture.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted]);
+    assert_eq!(fixture.prepare(transfer, 1), [VoteKind::AlreadyCommitted]);
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Commit)), "acknowledged again, not applied again");
     assert_eq!(fixture.balance(11), 15);
     let rejected = move_money(2, 1, 11, 5);
-    fixture.prepare(rejected, 1, 1);
+    fixture.prepare(rejected, 1);
     fixture.resolve(rejected, 1, Verdict::Reject(Reason::ExceedsCredits.into()));
-    assert_eq!(fixture.prepare(rejected, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
+    assert_eq!(fixture.prepare(rejected, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
     assert_eq!(fixture.balance(11), 15);
 }
 
@@ -137,7 +136,7 @@ fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(fixture.decide(transfer, 1, Verdict::Commit), []);
     assert_eq!(fixture.ledger.view().outcome(TxnId::from(&transfer)), None);
-    fixture.begin(transfer, 1, 1);
+    fixture.begin(transfer, 1);
     assert_eq!(decided(&fixture.decide(transfer, 1, Verdict::Abort)), Some(Verdict::Abort));
     assert_eq!(fixture.decide(transfer, 1, Verdict::Commit), []);
     assert_eq!(fixture.balance(1), 10);
@@ -147,7 +146,7 @@ fn a_decision_without_a_begin_is_void_and_the_first_one_stands() {
 fn a_prepared_transaction_never_expires() {
     let mut fixture = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 5);
-    fixture.prepare(transfer, 1, 1);
+    fixture.prepare(transfer, 1);
     fixture.time = u64::MAX / 2;
     assert_eq!(fixture.run([]), []);
     fixture.lead(2);
@@ -164,7 +163,7 @@ fn an_unknown_commit_is_never_acknowledged() {
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Abort)));
     assert!(is_resolved(&fixture.resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))));
     assert_eq!(fixture.resolve(transfer, 1, Verdict::Commit), [], "nor one that contradicts the record");
-    assert_eq!(fixture.prepare(transfer, 2, 1), [VoteKind::No(Reason::Cancelled.into())]);
+    assert_eq!(fixture.prepare(transfer, 2), [VoteKind::No(Reason::Cancelled.into())]);
 }
 
 #[test]
@@ -200,7 +199,7 @@ fn a_cancel_stops_the_first_copy_that_arrives_late() {
 fn a_retry_attaches_to_the_waiting_transfer() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = move_money(1, 1, 11, 10);
-    fixture.begin(debit, 1, 1);
+    fixture.begin(debit, 1);
     let waits = move_money(2, 1, 2, 6);
     let outputs = fixture.run_one(transfers(&[move_money(3, 3, 2, 1), waits, waits]));
     assert_eq!(transfers_done(&outputs[0]).map(|(items, waiting)| (items.len(), waiting)), Some((0, 2)));
@@ -225,39 +224,26 @@ fn log_time_never_goes_back() {
 fn a_begin_of_an_older_ballot_is_void_after_a_newer_leaders_first_entry() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.lead(2);
-    let outputs = fixture.run_one(begin(move_money(1, 1, 11, 5), 1, 1));
+    let outputs = fixture.run_one(begin(move_money(1, 1, 11, 5), 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     assert_eq!(fixture.ledger.view().coordinated(), []);
 }
 
 #[test]
-fn a_prepare_does_not_queue_behind_an_older_waiting_one() {
+fn a_first_attempt_never_waits_for_a_one_group_operation_in_a_lower_group() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 10), 1, 30);
-    assert_eq!(fixture.begin(move_money(2, 1, 11, 10), 1, 10), [], "older than the holder");
-    assert_eq!(
-        fixture.begin(move_money(3, 1, 11, 10), 1, 20),
-        [VoteKind::Die],
-        "older than the holder, not the waiter"
-    );
-}
-
-#[test]
-fn a_prepare_never_waits_for_a_one_group_operation() {
-    let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 2, 11, 4), 1, 1);
-    // This transaction waits for account 2, and also needs account 1 to have nothing in doubt.
+    fixture.begin(move_money(1, 2, 11, 4), 1);
+    // This transaction waits for account 2, and also needs most of account 1.
     assert_eq!(fixture.transact(&transaction_of(2, &[pay(1, 3, 8), pay(2, 3, 8)])), None);
-    let counter = fixture.ledger.view().age_counter();
-    assert_eq!(fixture.begin(move_money(3, 1, 11, 5), 1, counter + 1), [VoteKind::Die], "it dies for an older one");
-    assert_eq!(fixture.begin(move_money(4, 1, 11, 5), 1, 0), [VoteKind::Yes], "it passes a younger one");
+    assert_eq!(votes(&fixture.run_one(unordered(begin(move_money(3, 1, 11, 5), 1)))), [VoteKind::Blocked]);
+    assert_eq!(votes(&fixture.run_one(unordered(begin(move_money(4, 1, 11, 2), 1)))), [VoteKind::Yes], "both fit");
 }
 
 #[test]
 fn a_later_debit_does_not_starve_one_that_waits() {
     let mut fixture = LedgerFixture::new(G1);
     let held = move_money(1, 1, 11, 5);
-    fixture.begin(held, 1, 1);
+    fixture.begin(held, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 8)), None);
     for id in 3..8 {
         assert_eq!(fixture.transfer(move_money(id, 1, 2, 1)), None, "though the lowest possible balance covers it");
@@ -268,24 +254,11 @@ fn a_later_debit_does_not_starve_one_that_waits() {
 }
 
 #[test]
-fn later_prepares_die_for_a_read_that_waits() {
-    let mut fixture = LedgerFixture::new(G2);
-    let first = move_money(1, 1, 11, 5);
-    fixture.prepare(first, 1, 1);
-    fixture.run_one(read(11));
-    let counter = fixture.ledger.view().age_counter();
-    let later = move_money(2, 1, 11, 5);
-    assert_eq!(fixture.prepare(later, 1, counter + 1), [VoteKind::Die], "though there is room for it");
-    assert_eq!(reads(&fixture.resolve(first, 1, Verdict::Commit)), [Some(15)]);
-    assert_eq!(fixture.prepare(later, 2, counter + 1), [VoteKind::Yes]);
-}
-
-#[test]
 fn a_read_is_evaluated_before_the_next_grant() {
     let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 10);
-    fixture.begin(holder, 1, 50);
-    assert_eq!(fixture.begin(move_money(2, 1, 11, 4), 1, 40), []);
+    fixture.begin(holder, 1);
+    assert_eq!(fixture.begin(move_money(2, 1, 11, 4), 1), []);
     fixture.run_one(read(1));
     let outputs = fixture.decide(holder, 1, Verdict::Abort);
     let read_at = outputs.iter().position(|output| matches!(output, ApplyOutput::Read(..)));
@@ -299,28 +272,19 @@ fn deadlines_are_spans_of_this_groups_log_time() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.time = 3_600_000_000;
     fixture.run([]);
-    fixture.prepare(move_money(1, 11, 1, 5), 1, 50);
-    assert_eq!(fixture.begin(move_money(2, 1, 11, 12), 1, 40), []);
-    fixture.time += LONG.0 - 1;
+    fixture.prepare(move_money(1, 11, 1, 5), 1);
+    assert_eq!(fixture.begin(move_money(2, 1, 11, 12), 1), []);
+    fixture.time += LONG.0 / 4 * 3 - 1;
     assert_eq!(fixture.run([]), []);
     fixture.time += 1;
-    assert_eq!(votes(&fixture.run([])), [VoteKind::Expired]);
-}
-
-#[test]
-fn a_prepare_raises_the_groups_age_counter() {
-    let mut fixture = LedgerFixture::new(G2);
-    fixture.prepare(move_money(1, 1, 11, 5), 1, 700);
-    assert_eq!(fixture.ledger.view().age_counter(), 700);
-    fixture.prepare(move_money(2, 1, 12, 5), 1, u64::MAX);
-    assert_eq!(fixture.transfer(move_money(3, 11, 13, 12)), None, "an age counter at its maximum is harmless");
+    assert_eq!(votes(&fixture.run([])), [VoteKind::TimedOut(0)]);
 }
 
 #[test]
 fn a_decision_is_applied_even_at_the_limits() {
     let mut fixture = LedgerFixture::with(G1, LedgerLimits { waiting: 0, in_doubt_per_group: 1 });
     let transfer = move_money(1, 1, 11, 5);
-    fixture.begin(transfer, 1, 1);
+    fixture.begin(transfer, 1);
     assert_eq!(decided(&fixture.decide(transfer, 1, Verdict::Commit)), Some(Verdict::Commit));
 }
 
@@ -328,14 +292,14 @@ fn a_decision_is_applied_even_at_the_limits() {
 fn the_abort_of_a_waiting_prepare_takes_it_out() {
     let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 11, 1, 5);
-    fixture.prepare(holder, 1, 50);
+    fixture.prepare(holder, 1);
     // g2 coordinates a credit that must wait, on an account with limited credits.
     let flags = Flags::CREDITS_MUST_NOT_EXCEED_DEBITS;
     fixture.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let debit = move_money(2, 101, 11, 5);
-    fixture.begin(debit, 1, 60);
+    fixture.begin(debit, 1);
     let waits = move_money(3, 12, 101, 5);
-    assert_eq!(fixture.prepare(waits, 1, 40), []);
+    assert_eq!(fixture.prepare(waits, 1), []);
     assert!(fixture.ledger.view().in_doubt().iter().any(|row| row.waiting));
     assert!(is_resolved(&fixture.resolve(waits, 1, Verdict::Abort)));
     let outputs = fixture.decide(debit, 1, Verdict::Commit);
@@ -348,28 +312,28 @@ fn in_doubt_transactions_are_bounded_per_group() {
     let limits = LedgerLimits { in_doubt_per_group: 2, ..LedgerLimits::default() };
     let mut fixture = LedgerFixture::with(G2, limits);
     for id in 1..=2 {
-        assert_eq!(fixture.prepare(move_money(id, 1, 11, 1), 1, 1), [VoteKind::Yes]);
+        assert_eq!(fixture.prepare(move_money(id, 1, 11, 1), 1), [VoteKind::Yes]);
     }
-    assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 1, 1), [VoteKind::Expired]);
+    assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 1), [VoteKind::Expired]);
     fixture.resolve(move_money(1, 1, 11, 1), 1, Verdict::Abort);
-    assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 2, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(move_money(3, 1, 12, 1), 2), [VoteKind::Yes]);
 
     // A coordinator has the same limit for unacknowledged decisions.
     let mut fixture = LedgerFixture::with(G1, limits);
     for id in 1..=2 {
-        fixture.begin(move_money(id, 1, 11, 1), 1, 1);
+        fixture.begin(move_money(id, 1, 11, 1), 1);
         fixture.decide(move_money(id, 1, 11, 1), 1, Verdict::Commit);
     }
-    let outputs = fixture.run_one(begin(move_money(3, 1, 11, 1), 1, 1));
+    let outputs = fixture.run_one(begin(move_money(3, 1, 11, 1), 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "g2 has acknowledged nothing");
 }
 
 #[test]
 fn sent_less_received_equals_debits_less_credits() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 4), 1, 1);
+    fixture.begin(move_money(1, 1, 11, 4), 1);
     fixture.decide(move_money(1, 1, 11, 4), 1, Verdict::Commit);
-    fixture.prepare(move_money(2, 11, 1, 3), 1, 1);
+    fixture.prepare(move_money(2, 11, 1, 3), 1);
     fixture.resolve(move_money(2, 11, 1, 3), 1, Verdict::Commit);
     let ledger = fixture.ledger.view().totals().ledgers[0];
     assert_eq!((ledger.sent, ledger.received), (4, 3));
@@ -379,7 +343,7 @@ fn sent_less_received_equals_debits_less_credits() {
 #[test]
 fn a_batch_is_answered_with_the_number_that_wait() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(1, 1, 11, 10), 1, 1);
+    fixture.begin(move_money(1, 1, 11, 10), 1);
     let outputs = fixture.run_one(transfers(&[move_money(2, 1, 2, 6), move_money(3, 3, 2, 6), move_money(4, 3, 2, 6)]));
     let (items, waiting) = transfers_done(&outputs[0]).expect("a batch is answered");
     assert_eq!((items.len(), items[0].index, waiting), (1, 2, 1));
@@ -389,7 +353,7 @@ fn a_batch_is_answered_with_the_number_that_wait() {
 fn expiry_comes_before_the_commands_of_an_entry() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = move_money(1, 1, 11, 10);
-    fixture.begin(debit, 1, 1);
+    fixture.begin(debit, 1);
     fixture.transfer(move_money(2, 1, 2, 6));
     fixture.time = LONG.0;
     let outputs = fixture.decide(debit, 1, Verdict::Abort);

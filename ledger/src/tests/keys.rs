@@ -123,44 +123,31 @@ pub(crate) struct CrossGroupTxn {
     pub(super) participants: Participants,
     pub(super) action: Action,
     pub(super) number: u64,
-    /// The age counter. A lower one is older.
-    pub(super) counter: u64,
 }
 
 impl CrossGroupTxn {
-    pub(crate) fn new(transaction: Transaction, counter: u64) -> CrossGroupTxn {
-        CrossGroupTxn::of(Action::from(transaction), counter)
+    pub(crate) fn new(transaction: Transaction, number: u64) -> CrossGroupTxn {
+        CrossGroupTxn::of(Action::from(transaction), number)
     }
 
-    pub(super) fn of(action: Action, counter: u64) -> CrossGroupTxn {
+    pub(super) fn of(action: Action, number: u64) -> CrossGroupTxn {
         let map = genesis(G1, LedgerLimits::default()).map;
-        CrossGroupTxn {
-            txn: action.txn(&map),
-            participants: action.participants(&map),
-            action,
-            number: counter,
-            counter,
-        }
+        CrossGroupTxn { txn: action.txn(&map), participants: action.participants(&map), action, number }
     }
 
     fn attempt(&self) -> Attempt {
         attempt_at(self.participants.coordinator().expect("a transaction has a coordinator"), self.number)
     }
 
-    fn age(&self) -> Age {
-        Age { counter: self.counter, id: self.txn.id }
-    }
-
     pub(crate) fn begin(&self) -> Command {
         let txn = self.txn;
         let attempt = self.attempt();
-        let age = self.age();
         let participants = self.participants.clone();
         let action = self.action.clone();
         Command::Begin(Begin {
             txn,
             attempt,
-            age,
+            is_ordered: true,
             participants,
             action: action.into(),
             deadline: LONG,
@@ -171,13 +158,12 @@ impl CrossGroupTxn {
     pub(super) fn prepare(&self) -> Command {
         let txn = self.txn;
         let attempt = self.attempt();
-        let age = self.age();
         let participants = self.participants.clone();
         let action = self.action.clone();
         Command::Prepare(Prepare {
             txn,
             attempt,
-            age,
+            is_ordered: true,
             participants,
             action: action.into(),
             deadline: LONG,
@@ -307,7 +293,7 @@ fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     fixture.committed(&transaction_of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
     let again = fixture.transact(&add).expect("it does not wait");
     let replies = Some(vec![Reply::Number(1)]);
-    assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None });
+    assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None, waited_for: None });
     let other = fixture.transact(&transaction_of(1, &[put(&a, "x")])).expect("it does not wait");
     assert_eq!(other.result, rejected(Reason::IdConflict));
     assert!(fixture.holds(&a, Some("2")));
@@ -416,17 +402,17 @@ fn a_decision_without_the_values_to_write_is_not_acknowledged() {
 }
 
 #[test]
-fn a_condition_locks_what_it_has_read_until_the_decision() {
+fn a_condition_on_a_balance_holds_until_the_decision() {
     let (mut g1, mut g2) = pair();
     // Two transactions, each of which would be rejected after the other.
     let ta = CrossGroupTxn::new(when(1, &[at_least(1, 10)], &[pay(11, 12, 10)]), 1);
     let replies = ta.prepare_both(&mut g1, &mut g2);
-    // A debit from an account that was read must wait, and a younger prepare must die.
+    // A debit that would break the condition must wait, and so must a condition that the transaction could break.
     assert_eq!(g1.transfer(move_money(9, 1, 2, 10)), None);
     let tb = CrossGroupTxn::new(when(2, &[at_least(11, 10)], &[pay(1, 2, 10)]), 2);
-    assert_eq!(voted(&g2.run_one(tb.begin())).0, VoteKind::Die);
-    // Other transactions may read it meanwhile.
-    let tc = CrossGroupTxn::new(when(3, &[at_least(1, 1)], &[pay(13, 14, 1)]), 3);
+    assert_eq!(votes(&g2.run_one(tb.begin())), []);
+    // Transactions with other accounts go on meanwhile.
+    let tc = CrossGroupTxn::new(when(3, &[at_least(3, 1)], &[pay(13, 14, 1)]), 3);
     let more = tc.prepare_both(&mut g1, &mut g2);
     tc.commit(&mut g1, &mut g2, more);
     assert_eq!(g1.balance(1), 10);
@@ -443,7 +429,7 @@ fn a_condition_locks_the_key_that_it_has_read_until_the_decision() {
     let ta = CrossGroupTxn::new(when(1, &[is(&a, None)], &[put(&x, "ta")]), 1);
     let tb = CrossGroupTxn::new(when(2, &[is(&x, None)], &[put(&a, "tb")]), 2);
     let replies = ta.prepare_both(&mut g1, &mut g2);
-    assert_eq!(voted(&g1.run_one(tb.prepare())).0, VoteKind::Die);
+    assert_eq!(voted(&g1.run_one(unordered(tb.prepare()))).0, VoteKind::Blocked);
     assert_eq!(
         g1.transact(&transaction_of(3, &[put(&a, "late")])),
         None,
@@ -459,13 +445,12 @@ fn a_read_of_accounts_in_two_groups_sees_no_mixture() {
     let (mut g1, mut g2) = pair();
     let read = |account| Operation::Read(AccountId(account));
     let cross_txn = CrossGroupTxn::new(transaction_of(1, &[read(1), read(11)]), 5);
-    // A transfer is in doubt at g2. The read waits there only if it is older; otherwise it dies.
-    assert_eq!(g2.prepare(move_money(7, 2, 11, 3), 7, 1), [VoteKind::Yes]);
+    // A transfer is in doubt at g2.
+    assert_eq!(g2.prepare(move_money(7, 2, 11, 3), 7), [VoteKind::Yes]);
     assert_eq!(voted(&g1.run_one(cross_txn.begin())).0, VoteKind::Yes);
-    assert_eq!(voted(&g2.run_one(cross_txn.prepare())).0, VoteKind::Die);
-    let older = CrossGroupTxn::new(transaction_of(2, &[read(1), read(11)]), 0);
-    assert_eq!(voted(&g1.run_one(older.begin())).0, VoteKind::Yes, "two may read it at once");
-    assert!(votes(&g2.run_one(older.prepare())).is_empty(), "it waits for the younger one");
+    let second = CrossGroupTxn::new(transaction_of(2, &[read(1), read(11)]), 0);
+    assert_eq!(voted(&g1.run_one(second.begin())).0, VoteKind::Yes, "two may read it at once");
+    assert!(votes(&g2.run_one(second.prepare())).is_empty(), "it waits for the transfer");
     let outputs = g2.resolve(move_money(7, 2, 11, 3), 7, Verdict::Commit);
     let (vote, values) = voted(&outputs);
     assert_eq!(vote, VoteKind::Yes);
@@ -497,40 +482,6 @@ fn a_prepared_scan_locks_its_range_against_phantoms() {
     assert_eq!(g2.ledger.query(&[scan], &Grant::UNRESTRICTED), LedgerQueryResult::InDoubt);
     insert.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, None));
-}
-
-#[test]
-fn a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operations() {
-    let (mut g1, mut g2) = pair();
-    let a = key_of(G1, 0);
-    let x = key_of(G2, 0);
-    let cross_txn = |id, counter| CrossGroupTxn::new(transaction_of(id, &[put(&a, "v"), put(&x, "v")]), counter);
-    let holder = cross_txn(1, 5);
-    let replies = holder.prepare_both(&mut g1, &mut g2);
-    let local = transaction_of(2, &[put(&x, "local")]);
-    assert_eq!(g2.transact(&local), None);
-    // This prepare is younger than the waiting one-group operation, so it dies.
-    let counter = g2.ledger.view().age_counter();
-    assert_eq!(voted(&g2.run_one(cross_txn(3, counter + 1).prepare())).0, VoteKind::Die);
-    let elder = cross_txn(4, 1);
-    assert!(votes(&g2.run_one(elder.prepare())).is_empty(), "older than all: it waits");
-    assert_eq!(
-        voted(&g2.run_one(cross_txn(5, 3).prepare())).0,
-        VoteKind::Die,
-        "it is older than the holder, not than who waits"
-    );
-    holder.commit(&mut g1, &mut g2, replies);
-    assert!(!g2.is_readable(&x), "the elder is granted before the one-group operation");
-    let outputs = g2.run_one(elder.resolve(Verdict::Abort, Vec::new()));
-    assert!(is_resolved(&outputs));
-    assert!(done(&outputs).is_some_and(|done| done.result == COMMITTED), "then it is the waiter's turn");
-    assert!(g2.holds(&x, Some("local")));
-}
-
-impl LedgerFixture {
-    fn is_readable(&self, key: &Key) -> bool {
-        matches!(self.ledger.query(&[get(key)], &Grant::UNRESTRICTED), LedgerQueryResult::Ready(_))
-    }
 }
 
 #[test]
@@ -663,7 +614,7 @@ impl Driver {
         if !running.sent[place] {
             running.sent[place] = true;
             let command = if place == 0 { running.cross_txn.begin() } else { running.cross_txn.prepare() };
-            let outputs = self.fixture(group).run_one(command);
+            let outputs = self.fixture(group).run_one(unordered(command));
             return self.take_votes(&outputs, |running| {
                 usize::from(running.cross_txn.participants.coordinator() != Some(group))
             });
@@ -777,7 +728,7 @@ fn a_batch_of_transactions_omits_plain_commits_from_its_results() {
         [transaction_of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
     let outputs = fixture.run_one(at_once(&batch));
     let item = |index, result, replayed, replies| {
-        let done = TransactionDone { result, replayed, replies, decision: None };
+        let done = TransactionDone { result, replayed, replies, decision: None, waited_for: None };
         TransactionItem { index, done }
     };
     let number = Some(vec![Reply::Number(7)]);

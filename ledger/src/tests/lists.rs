@@ -144,8 +144,8 @@ fn conditions_combine_and_pages_are_full() {
 fn a_list_of_an_account_waits_for_what_is_in_doubt() {
     let (mut g1, mut g2) = pair();
     let transfer = move_money(1, 1, 11, 4);
-    g1.begin(transfer, 1, 1);
-    g2.prepare(transfer, 1, 1);
+    g1.begin(transfer, 1);
+    g2.prepare(transfer, 1);
     let of = |account| List { of: ListOf::Account(AccountId(account)), ..ALL };
     assert_eq!((listed(&g1, of(1)), listed(&g2, of(11))), (None, None));
     g1.decide(transfer, 1, Verdict::Commit);
@@ -159,7 +159,7 @@ fn a_list_waits_only_for_matching_transactions_in_doubt_at_its_request() {
     let transfer = |id: u128| Transfer { code: 7, user_data_64: 8, ..move_money(id, 1, 11, 1) };
     g1.time = 100;
     g2.time = 200;
-    g2.prepare(transfer(1), 1, 1);
+    g2.prepare(transfer(1), 1);
     let ready = |fixture: &LedgerFixture, list: List, asked: u64| {
         let operations = [Operation::List(list)];
         matches!(
@@ -176,7 +176,7 @@ fn a_list_waits_only_for_matching_transactions_in_doubt_at_its_request() {
     }
     assert!(ready(&g2, of(ListOf::Code(1), None), 300) && ready(&g2, of(ListOf::Account(AccountId(12)), None), 300));
     // Both sides have one date: the latest in the votes.
-    g1.begin(transfer(1), 1, 1);
+    g1.begin(transfer(1), 1);
     let txn = TxnId::from(&transfer(1));
     let attempt = attempt(1);
     let verdict = Verdict::Commit;
@@ -208,7 +208,7 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
     // Posted at g2 in this order, each with the date of its decision.
     for (id, date) in [(1, 50), (2, 30), (3, 30), (4, 90), (5, 30), (6, 10)] {
         let transfer = move_money(id, 1, 11, 1);
-        g2.prepare(transfer, 1, 1);
+        g2.prepare(transfer, 1);
         let txn = TxnId::from(&transfer);
         let attempt = attempt(1);
         let verdict = Verdict::Commit;

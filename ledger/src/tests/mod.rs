@@ -6,6 +6,7 @@ mod bounds;
 mod bundles;
 mod capacity;
 mod closing;
+mod contention;
 mod controls;
 mod costs;
 mod creations;
@@ -49,7 +50,7 @@ mod waiting;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, LeaderStart,

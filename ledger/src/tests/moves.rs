@@ -36,8 +36,8 @@ fn a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
-    g1.begin(transfer, 1, 1);
-    g2.prepare(transfer, 1, 1);
+    g1.begin(transfer, 1);
+    g2.prepare(transfer, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g1, &mut g2);
     // By now g2 owns the debit account, to which the id belongs.
@@ -56,10 +56,10 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
         let mut g1 = LedgerFixture::new(G1);
         let mut g2 = LedgerFixture::new(G2);
         if holds_other {
-            g2.prepare(other, 1, 1);
+            g2.prepare(other, 1);
         }
         let verdict = Verdict::Reject(Reason::ExceedsCredits.into());
-        g1.begin(rejected, 2, 1);
+        g1.begin(rejected, 2);
         g1.decide(rejected, 2, verdict);
         assert!(is_resolved(&g2.resolve(rejected, 2, verdict)));
         move_shard(S0, &mut g1, &mut g2);
@@ -72,7 +72,7 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
 fn an_attempt_after_a_move_is_newer_whatever_its_ballot() {
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
-    assert_eq!(g2.prepare(transfer, 9, 1), [VoteKind::Yes]);
+    assert_eq!(g2.prepare(transfer, 9), [VoteKind::Yes]);
     // The first attempt was aborted, which g2 does not know. The shard moves to g3, whose leader begins the next one
     // under a lower ballot.
     let next = Attempt { generation: ShardGeneration(2), home: GroupId(3), ballot: Ballot::default(), number: 1 };
@@ -82,8 +82,8 @@ fn an_attempt_after_a_move_is_newer_whatever_its_ballot() {
         other => panic!("{other:?}"),
     };
     assert_eq!(
-        votes(&g2.run_one(as_next_attempt(prepare(transfer, 1, 1)))),
-        [VoteKind::Die],
+        votes(&g2.run_one(as_next_attempt(prepare(transfer, 1)))),
+        [VoteKind::InProgress],
         "it is told to come again"
     );
     assert!(is_resolved(&g2.run_one(as_next_attempt(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
@@ -95,10 +95,10 @@ fn a_begin_from_an_earlier_generation_of_its_shard_is_void() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     move_shard(S0, &mut g1, &mut g2);
-    let outputs = g1.run_one(begin(move_money(1, 1, 11, 4), 1, 1));
+    let outputs = g1.run_one(begin(move_money(1, 1, 11, 4), 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "its coordinator does not know it yet");
     move_shard(S0, &mut g2, &mut g1);
-    let outputs = g1.run_one(begin(move_money(2, 1, 11, 4), 1, 1));
+    let outputs = g1.run_one(begin(move_money(2, 1, 11, 4), 1));
     assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
 }
 
@@ -163,14 +163,14 @@ fn an_outcome_that_arrives_with_a_shard_leaves_the_prepared_attempt_in_doubt() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     let transfer = move_money(1, 1, 11, 4);
-    g1.begin(transfer, 1, 1);
-    g2.prepare(transfer, 1, 1);
+    g1.begin(transfer, 1);
+    g2.prepare(transfer, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g1, &mut g2);
     for ledger in [&g2.ledger, &reloaded(&mut g2.clone())] {
         assert_eq!(ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Committed));
     }
-    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::Yes], "a late copy");
+    assert_eq!(g2.prepare(transfer, 1), [VoteKind::Yes], "a late copy");
     assert_eq!(g2.balance(11), 10);
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!(g2.balance(11), 14);
@@ -206,13 +206,13 @@ fn a_participant_remembers_its_commit_after_the_ids_shard_has_left() {
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(GroupId(3));
     let transfer = move_money(1, 1, 11, 4);
-    g1.begin(transfer, 1, 1);
-    g2.prepare(transfer, 1, 1);
+    g1.begin(transfer, 1);
+    g2.prepare(transfer, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g1, &mut g2);
     g2.resolve(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g2, &mut g3);
-    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted]);
+    assert_eq!(g2.prepare(transfer, 1), [VoteKind::AlreadyCommitted]);
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!(g2.balance(11), 14);
     assert_eq!(g3.ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Committed));

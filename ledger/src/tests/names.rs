@@ -200,8 +200,8 @@ fn no_call_without_the_name_can_use_up_its_identity() {
     let within = Transfer { id: txn.id, debit: txn.first, ..move_money(0, 0, 2, 1) };
     let across = Transfer { credit: AccountId(11), ..within };
     assert_eq!(g1.transfer(within), Some(TransferResult::Denied));
-    assert!(matches!(g1.run_one(begin(across, 1, 1))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
-    assert_eq!(g2.prepare(across, 1, 1), [VoteKind::Denied]);
+    assert!(matches!(g1.run_one(begin(across, 1))[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]));
+    assert_eq!(g2.prepare(across, 1), [VoteKind::Denied]);
     let release = ReleaseHold { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
     for raw in [
         when(txn.id.0, &[at_least(txn.first.0, 0)], &[pay(1, 2, 1)]),

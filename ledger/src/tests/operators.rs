@@ -40,9 +40,9 @@ fn accounts_come_in_pages_over_all_shards() {
 fn posted_transfers_have_their_order_and_their_sides() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.transfer(move_money(1, 1, 2, 1));
-    fixture.begin(move_money(2, 1, 11, 1), 1, 1);
+    fixture.begin(move_money(2, 1, 11, 1), 1);
     fixture.decide(move_money(2, 1, 11, 1), 1, Verdict::Commit);
-    fixture.prepare(move_money(3, 11, 2, 1), 1, 1);
+    fixture.prepare(move_money(3, 11, 2, 1), 1);
     fixture.resolve(move_money(3, 11, 2, 1), 1, Verdict::Commit);
     fixture.transfer(move_money(4, 1, 2, 1));
     let page = fixture.ledger.view().posted_page(&PageCall { from: 0, limit: 10 });
@@ -83,7 +83,7 @@ fn every_part_of_the_state_is_in_the_digest() {
     };
     let with = |what: &str, command: Command, fresh: &mut dyn FnMut(&LedgerFixture, &str)| {
         let mut fixture = LedgerFixture::new(G1);
-        fixture.begin(move_money(900, 1, 11, 5), 1, 5);
+        fixture.begin(move_money(900, 1, 11, 5), 1);
         fixture.run_one(command);
         fresh(&fixture, what);
     };
@@ -96,9 +96,9 @@ fn every_part_of_the_state_is_in_the_digest() {
     with("waiting other", transfers(&[move_money(1, 1, 2, 7)]), &mut fresh);
     with("waiting twice", transfers(&[move_money(1, 1, 2, 6), move_money(1, 1, 2, 6)]), &mut fresh);
     with("read", read(1), &mut fresh);
-    with("prepared", prepare(move_money(1, 11, 2, 1), 1, 1), &mut fresh);
-    with("prepared again", prepare(move_money(1, 11, 2, 1), 2, 1), &mut fresh);
-    with("begun", begin(move_money(1, 2, 11, 1), 1, 1), &mut fresh);
+    with("prepared", prepare(move_money(1, 11, 2, 1), 1), &mut fresh);
+    with("prepared again", prepare(move_money(1, 11, 2, 1), 2), &mut fresh);
+    with("begun", begin(move_money(1, 2, 11, 1), 1), &mut fresh);
     with("decided", decide(move_money(900, 1, 11, 5), 1, Verdict::Commit), &mut fresh);
     with("aborted", decide(move_money(900, 1, 11, 5), 1, Verdict::Abort), &mut fresh);
     fixture.lead(3);
@@ -109,9 +109,9 @@ fn every_part_of_the_state_is_in_the_digest() {
 fn the_in_doubt_page_lists_prepared_and_waiting_transactions() {
     let mut fixture = LedgerFixture::new(G1);
     fixture.time = 5;
-    fixture.begin(move_money(1, 1, 11, 8), 1, 50);
-    fixture.prepare(move_money(2, 11, 3, 8), 4, 60);
-    fixture.begin(move_money(3, 1, 11, 8), 1, 40);
+    fixture.begin(move_money(1, 1, 11, 8), 1);
+    fixture.prepare(move_money(2, 11, 3, 8), 4);
+    fixture.begin(move_money(3, 1, 11, 8), 1);
     let page = fixture.ledger.view().in_doubt_page();
     assert_eq!((page.total, page.waiting, page.date), (3, 1, Date(5)));
     let rows: Vec<_> = page.rows.iter().map(|row| (row.txn.id.0, row.attempt.home, row.since.0, row.waiting)).collect();

@@ -170,7 +170,7 @@ fn first_metadata_never_waits_while_another_transaction_could_create_its_account
     let described = Operation::Update(Update { metadata: true, ..Update::of(new.id, 1) });
     let paying = |credit| transaction_of(7, &[pay(1, credit, 1), Operation::Create(new), described.clone()]);
     let mut fixture = LedgerFixture::new(G1);
-    assert_eq!(fixture.begin(move_money(1, 1, 11, 10), 1, 5), [VoteKind::Yes]);
+    assert_eq!(fixture.begin(move_money(1, 1, 11, 10), 1), [VoteKind::Yes]);
 
     let signup = with(&[Open, Pay]);
     assert_eq!(send(&mut fixture, &signup, &paying(2)).result, TransferResult::Retry);

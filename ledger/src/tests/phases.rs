@@ -273,7 +273,7 @@ fn a_transfer_waits_for_in_doubt_transactions_but_not_for_holds() {
     assert_eq!(fixture.transfer(move_money(2, 1, 3, 3)), Some(rejected(Reason::ExceedsCredits)), "8 are taken");
     assert_eq!(fixture.transfer(move_money(3, 2, 3, 11)), Some(rejected(Reason::ExceedsCredits)), "8 may never come");
     let credit = move_money(4, 11, 1, 5);
-    assert_eq!(fixture.prepare(credit, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(credit, 1), [VoteKind::Yes]);
     assert_eq!(fixture.transfer(move_money(5, 1, 3, 3)), None, "this is decided soon");
     assert_eq!(late(&fixture.resolve(credit, 1, Verdict::Commit))[0].2, COMMITTED);
 }
@@ -358,21 +358,12 @@ fn a_capture_that_overtakes_its_holds_commit_waits_or_dies() {
     let replies = reserve.prepare_both(&mut g1, &mut g2);
     assert_eq!(decided(&g1.run_one(reserve.decide(Verdict::Commit, replies))), Some(Verdict::Commit));
     // The client has its answer and captures the hold, while the other group does not know the decision yet.
-    let younger = CrossGroupTxn::new(capture_hold(2, (1, 1, 11), None), 6);
-    assert_eq!(voted(&g1.run_one(younger.begin())).0, VoteKind::Yes);
-    assert_eq!(
-        voted(&g2.run_one(younger.prepare())).0,
-        VoteKind::Die,
-        "it must not wait for an older one, nor be told no"
-    );
-    g1.run_one(younger.decide(Verdict::Abort, Vec::new()));
-    g2.run_one(younger.resolve(Verdict::Abort, Vec::new()));
-    let older = CrossGroupTxn::new(capture_hold(3, (1, 1, 11), None), 4);
-    let one = voted(&g1.run_one(older.begin()));
-    assert_eq!(votes(&g2.run_one(older.prepare())), [], "an older one waits");
+    let capture = CrossGroupTxn::new(capture_hold(3, (1, 1, 11), None), 4);
+    let one = voted(&g1.run_one(capture.begin()));
+    assert_eq!(votes(&g2.run_one(capture.prepare())), [], "it waits, and is not told no");
     let outputs = g2.run_one(reserve.resolve(Verdict::Commit, Vec::new()));
     assert_eq!((one.0, votes(&outputs)), (VoteKind::Yes, vec![VoteKind::Yes]));
-    older.commit(
+    capture.commit(
         &mut g1,
         &mut g2,
         vec![drachma_protocol::model::Reply::Done(drachma_protocol::wire::codec::Nothing {})],
@@ -426,7 +417,7 @@ fn a_prepared_capture_wins_over_a_later_expiry() {
     let replies = posting.prepare_both(&mut g1, &mut g2);
     let expire = due(&g1.wait_until(500));
     let end = CrossGroupTxn::of(Action::from(expire[0]), 3);
-    assert_eq!(voted(&g1.run_one(end.begin())).0, VoteKind::Die, "what is prepared is held");
+    assert_eq!(voted(&g1.run_one(unordered(end.begin()))).0, VoteKind::Blocked, "what is prepared is held");
     g1.run_one(end.decide(Verdict::Abort, Vec::new()));
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
@@ -571,9 +562,10 @@ fn an_account_that_was_closed_is_still_the_one_that_was_created() {
 fn closing_an_account_waits_for_in_doubt_transactions() {
     let (mut g1, mut g2) = pair();
     let credit = move_money(1, 11, 1, 5);
-    assert_eq!(g1.prepare(credit, 1, 7), [VoteKind::Yes]);
+    assert_eq!(g1.prepare(credit, 1), [VoteKind::Yes]);
     assert_eq!(g1.transact(&close(2, 1)), None, "it waits for the decision");
-    assert_eq!(g1.prepare(move_money(3, 12, 1, 5), 1, 9), [VoteKind::Die], "and younger ones give way");
+    let later = unordered(prepare(move_money(3, 12, 1, 5), 1));
+    assert_eq!(votes(&g1.run_one(later)), [VoteKind::Blocked], "and later ones give way");
     let outputs = g1.resolve(credit, 1, Verdict::Commit);
     assert_eq!(done(&outputs).map(|done| done.result), Some(COMMITTED));
     assert_eq!((g1.balance(1), g1.account(1).flags.has(Flags::CLOSED)), (15, true));

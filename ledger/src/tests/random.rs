@@ -106,8 +106,8 @@ fn one_group_agrees_with_a_naive_model() {
 /// A message between groups that may be delayed, duplicated or lost.
 #[derive(Clone)]
 enum InFlight {
-    /// The transfer, the attempt number and the age counter.
-    Prepare(Transfer, u64, u64),
+    /// The transfer and the attempt number.
+    Prepare(Transfer, u64),
     /// The transfer, the attempt number and the verdict.
     Resolve(Transfer, u64, Verdict),
 }
@@ -118,8 +118,8 @@ struct Pair {
     groups: BTreeMap<GroupId, LedgerFixture>,
     outputs: BTreeMap<GroupId, Vec<ApplyOutput>>,
     mail: Vec<InFlight>,
-    /// Each transfer with its latest attempt number and its age counter.
-    transfers: BTreeMap<TxnId, (Transfer, u64, u64)>,
+    /// Each transfer with its latest attempt number.
+    transfers: BTreeMap<TxnId, (Transfer, u64)>,
     votes: BTreeMap<(TxnId, Attempt), BTreeMap<GroupId, VoteKind>>,
 }
 
@@ -171,16 +171,14 @@ impl Pair {
         let id = u128::from(self.rng.below(60));
         let amount = u128::from(1 + self.rng.below(9));
         let new = move_money(id, self.account(home), self.account(away), amount);
-        let counter = self.groups[&home].ledger.view().age_counter() + 1;
-        let (transfer, number, counter) = self.transfers.entry(TxnId::from(&new)).or_insert((new, 0, counter));
+        let (transfer, number) = self.transfers.entry(TxnId::from(&new)).or_insert((new, 0));
         *number += 1;
         let transfer = *transfer;
         let number = *number;
-        let counter = *counter;
-        self.mail.push(InFlight::Prepare(transfer, number, counter));
+        self.mail.push(InFlight::Prepare(transfer, number));
         // Sometimes the begin is lost, which leaves the prepare an orphan.
         if self.rng.chance(90) {
-            self.run(home, vec![begin(transfer, number, counter)]);
+            self.run(home, vec![begin(transfer, number)]);
         }
     }
 
@@ -222,9 +220,9 @@ impl Pair {
         let mail = if self.rng.chance(30) { self.mail[index].clone() } else { self.mail.swap_remove(index) };
         let to = |transfer: &Transfer| if transfer.debit.0 <= 10 { G2 } else { G1 };
         match mail {
-            InFlight::Prepare(transfer, number, counter) => {
+            InFlight::Prepare(transfer, number) => {
                 let deadline = Span(1 + self.rng.below(300));
-                self.run(to(&transfer), vec![prepare_within(transfer, number, counter, deadline)]);
+                self.run(to(&transfer), vec![prepare_within(transfer, number, deadline)]);
             }
             InFlight::Resolve(transfer, number, verdict) => {
                 self.run(to(&transfer), vec![resolve(transfer, number, verdict)]);

@@ -157,8 +157,8 @@ fn each_group_lists_its_part_of_a_cross_group_transaction_once_it_is_decided() {
         "an id within has its record at its debit account"
     );
     let transfer = move_money(6, 1, 11, 1);
-    g1.begin(transfer, 2, 2);
-    g2.prepare(transfer, 2, 2);
+    g1.begin(transfer, 2);
+    g2.prepare(transfer, 2);
     assert!(asked(&g2, 6) != LedgerQueryResult::InDoubt, "cancelling a transfer does not wait for its end");
     g1.decide(transfer, 2, Verdict::Commit);
     g2.resolve(transfer, 2, Verdict::Commit);

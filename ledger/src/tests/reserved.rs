@@ -41,8 +41,8 @@ fn no_transfer_moves_money_to_or_from_a_reserved_account() {
         assert_eq!(g1.transfer(move_money(id, debit, credit, 1_000_000)), Some(NO_SUCH_ACCOUNT));
     }
     // Across groups, each side refuses separately.
-    assert_eq!(g1.begin(move_money(4, OWN, 11, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
-    assert_eq!(g2.prepare(move_money(5, 1, OTHER, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
+    assert_eq!(g1.begin(move_money(4, OWN, 11, 5), 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
+    assert_eq!(g2.prepare(move_money(5, 1, OTHER, 5), 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
     for fixture in [&g1, &g2] {
         let totals = fixture.ledger.view().totals();
         assert_eq!((totals.posted, totals.reserved_moved), (0, 0));

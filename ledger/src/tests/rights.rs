@@ -163,7 +163,7 @@ fn no_user_uses_up_the_ids_of_another_ledger() {
         let behind_a_read = transaction(5, &[Operation::Read(honest.debit), Operation::Close(AccountId(101))]);
         assert_eq!(transact(&mut fixture, &mallory(), &behind_a_read), TransferResult::Denied);
         let across = Transfer { credit: AccountId(11), ..claimed };
-        let outputs = fixture.run_one(sent_by(&mallory(), begin(across, 1, 1)));
+        let outputs = fixture.run_one(sent_by(&mallory(), begin(across, 1)));
         assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
         assert_eq!(fixture.ledger.view().totals().ids, 0);
         assert_eq!(fixture.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(RefusalReason::Denied));
@@ -206,16 +206,13 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
             assert_eq!(transact(&mut before.clone(), &by, &transaction(9, operations)), COMMITTED, "{operations:?}");
         }
         let vote = if most < 4 { VoteKind::Denied } else { VoteKind::Yes };
-        assert_eq!(
-            votes(&LedgerFixture::new(G2).run_one(sent_by(&by, prepare(move_money(6, 1, 11, 4), 1, 1)))),
-            [vote]
-        );
+        assert_eq!(votes(&LedgerFixture::new(G2).run_one(sent_by(&by, prepare(move_money(6, 1, 11, 4), 1)))), [vote]);
     }
 
     // The capture would wait for a hold in doubt, whose amount is not known yet.
     let mut fixture = new_fixture();
     let across = move_money(7, 1, 11, 4);
-    let Command::Begin(begun) = begin(across, 1, 1) else { panic!("no begin") };
+    let Command::Begin(begun) = begin(across, 1) else { panic!("no begin") };
     let action = Action::from(transaction(7, &[hold(7, 11, 4)])).into();
     assert_eq!(votes(&fixture.run_one(Command::Begin(Begin { action, ..begun }))), [VoteKind::Yes]);
     let by = alice().with_max_amount(Some(3));
@@ -226,9 +223,9 @@ fn max_amount_bounds_every_transfer_hold_and_capture() {
 fn a_participant_checks_its_own_accounts() {
     let mut g2 = LedgerFixture::new(G2);
     let transfer = Transfer { ledger: 2, ..move_money(5, 101, 11, 1) };
-    assert_eq!(votes(&g2.run_one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);
+    assert_eq!(votes(&g2.run_one(sent_by(&mallory(), prepare(transfer, 1)))), [VoteKind::Denied]);
     let honest = move_money(6, 1, 11, 1);
-    assert_eq!(votes(&g2.run_one(sent_by(&alice(), prepare(honest, 2, 2)))), [VoteKind::Yes]);
+    assert_eq!(votes(&g2.run_one(sent_by(&alice(), prepare(honest, 2)))), [VoteKind::Yes]);
     g2.resolve(honest, 2, Verdict::Commit);
     assert_eq!(posted_by(&g2), "alice");
 }
@@ -264,7 +261,7 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
 fn a_transfer_that_waited_keeps_its_user() {
     let mut fixture = new_fixture();
     let across = move_money(1, 1, 11, 8);
-    fixture.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
+    fixture.run_one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1)));
     fixture.run_one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
     assert_eq!(posted_by(&fixture), "");
     fixture.run_one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
@@ -315,16 +312,16 @@ fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
     let create = Operation::Create(account(103, 2));
     let other_group = Operation::Close(AccountId(11));
     let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
-    let younger = CrossGroupTxn::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
-    let older = CrossGroupTxn::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
+    let first = CrossGroupTxn::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
+    let second = CrossGroupTxn::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
     let commit = |cross_txn: &CrossGroupTxn, operations| {
         cross_txn.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations])
     };
-    assert_eq!(votes(&fixture.run_one(younger.begin())), [VoteKind::Yes]);
-    assert_eq!(votes(&fixture.run_one(older.begin())), []);
-    assert_eq!(votes(&fixture.run_one(commit(&younger, 2))), [VoteKind::Yes]);
+    assert_eq!(votes(&fixture.run_one(first.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&fixture.run_one(second.begin())), []);
+    assert_eq!(votes(&fixture.run_one(commit(&first, 2))), [VoteKind::Yes]);
     fixture.run_one(transfers(&[credit(3, 102, u128::MAX)]));
-    fixture.run_one(commit(&older, 3));
+    fixture.run_one(commit(&second, 3));
     assert_eq!(fixture.balance(103), 5, "the credit that would overflow has waited, and is rejected");
 }
 
@@ -385,7 +382,7 @@ fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
 fn no_list_waits_for_the_transfers_of_other_ledgers() {
     let mut g2 = LedgerFixture::new(G2);
     let hold = Operation::Hold(PlaceHold { transfer: move_money(6, 1, 12, 1), timeout: None });
-    g2.prepare(Transfer { user_data_32: 9, ..move_money(5, 1, 11, 1) }, 1, 1);
+    g2.prepare(Transfer { user_data_32: 9, ..move_money(5, 1, 11, 1) }, 1);
     g2.run_one(CrossGroupTxn::new(transaction(6, &[hold]), 2).prepare());
     for of in [ListOf::Code(1), ListOf::UserData32(9), ListOf::Id(TransferId(6))] {
         let asked = [Operation::List(List { of, ..lists::ALL })];

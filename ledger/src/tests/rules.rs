@@ -214,7 +214,7 @@ fn content_with_the_same_checksum_is_still_a_conflict() {
     // Waiting for a transaction in doubt.
     let [first, second] = colliding(5);
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(move_money(9, 1, 11, 8), 1, 1);
+    fixture.begin(move_money(9, 1, 11, 8), 1);
     assert_eq!((fixture.transfer(first), fixture.transfer(second)), (None, Some(TransferResult::Retry)));
 }
 

@@ -49,7 +49,7 @@ fn balance(row: &BalancesAt) -> i128 {
 
 /// Posts a transfer that g2 has decided at `date`.
 fn decided_elsewhere(fixture: &mut LedgerFixture, transfer: Transfer, date: u64) {
-    let Command::Prepare(mut prepare) = prepare(transfer, 1, 1) else { unreachable!("it is a prepare") };
+    let Command::Prepare(mut prepare) = prepare(transfer, 1) else { unreachable!("it is a prepare") };
     prepare.attempt.home = G2;
     let txn = prepare.txn;
     let attempt = prepare.attempt;

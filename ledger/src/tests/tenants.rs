@@ -167,7 +167,7 @@ fn appending_nothing_changes_only_a_key_that_is_missing() {
 #[test]
 fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
     let mut fixture = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
-    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1), [VoteKind::Yes]);
     let waiting = [("evil", 100), ("good", 200)].map(|(user, first)| {
         let by = tenant(user, &key(user, 0, "a"));
         let mut waits = |command| {
@@ -186,7 +186,7 @@ fn a_user_leaves_half_of_the_queue_of_waiting_operations() {
 #[test]
 fn a_full_queue_of_waiting_operations_has_a_reserve_for_a_manager() {
     let mut fixture = LedgerFixture::at_format(FORMAT, G1, LedgerLimits { waiting: 8, ..LedgerLimits::default() });
-    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(move_money(1, 11, 1, 5), 1), [VoteKind::Yes]);
     let mut waits = |id: u128, role| {
         let by = Grant::new(format!("user{id}").parse().unwrap(), &[role], None, None).unwrap();
         keys::done(&fixture.run_one(sent_by(&by, command(&transaction_of(id, &[keys::pay(1, 2, 12)]))))).is_none()
@@ -287,7 +287,7 @@ fn no_command_reveals_whether_a_name_exists_in_another_ledger() {
                     let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
                     let prepares =
                         transactions.into_iter().map(|transaction| CrossGroupTxn::new(transaction, 1).prepare());
-                    prepares.chain([prepare(to, 1, 1), Command::Bundle(bundle)]).collect::<Vec<_>>()
+                    prepares.chain([prepare(to, 1), Command::Bundle(bundle)]).collect::<Vec<_>>()
                 }
             };
             let leaks = |command: &Command| {

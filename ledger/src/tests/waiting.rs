@@ -1,7 +1,7 @@
 //! Tests operations in doubt and waiting ones: balance ranges, queue order, votes, and expiry.
 //!
 //! *Low* and *high* are the least and the greatest balance that an account can have once its in-doubt transactions are
-//! decided. `begin` and `prepare` take an attempt number and an age counter (lower is older).
+//! decided. `begin` and `prepare` take an attempt number.
 
 use drachma_protocol::message::client::TransactionDone;
 use drachma_protocol::model::{Operation, Reply};
@@ -25,7 +25,7 @@ fn between_low_and_high_a_debit_waits_and_follows_the_decision() {
     for (verdict, result) in [(Verdict::Commit, COMMITTED), (Verdict::Abort, rejected(Reason::ExceedsCredits))] {
         let mut fixture = LedgerFixture::new(G1);
         let credit = incoming(1, 1, 5);
-        assert_eq!(fixture.prepare(credit, 1, 1), [VoteKind::Yes]);
+        assert_eq!(fixture.prepare(credit, 1), [VoteKind::Yes]);
         assert_eq!(fixture.transfer(move_money(2, 1, 2, 10)), Some(COMMITTED), "low allows it");
         assert_eq!(fixture.transfer(move_money(3, 1, 2, 6)), Some(rejected(Reason::ExceedsCredits)), "high does not");
         assert_eq!(fixture.transfer(move_money(4, 1, 2, 5)), None);
@@ -41,7 +41,7 @@ fn between_low_and_high_a_debit_waits_and_follows_the_decision() {
 fn another_group_cannot_end_an_operation_that_waits_here() {
     let mut fixture = LedgerFixture::new(G1);
     let credit = incoming(1, 1, 5);
-    assert_eq!(fixture.prepare(credit, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(credit, 1), [VoteKind::Yes]);
     let waits = move_money(2, 1, 2, 12);
     assert_eq!(fixture.transfer(waits), None);
     let attempt = attempt_at(G2, 1);
@@ -67,7 +67,7 @@ fn all_but_the_first_request_for_a_waiting_transfer_are_marked_replayed() {
     for verdict in [Verdict::Commit, Verdict::Abort] {
         let mut fixture = LedgerFixture::new(G1);
         let credit = incoming(1, 1, 5);
-        assert_eq!(fixture.prepare(credit, 1, 1), [VoteKind::Yes]);
+        assert_eq!(fixture.prepare(credit, 1), [VoteKind::Yes]);
         for _ in 0..3 {
             assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None);
         }
@@ -80,7 +80,7 @@ fn a_request_attached_to_a_cross_group_transfer_is_marked_replayed() {
     for verdict in [Verdict::Commit, Verdict::Reject(Reason::Closed.into())] {
         let mut fixture = LedgerFixture::new(G1);
         let debit = outgoing(1, 1, 8);
-        assert_eq!(fixture.begin(debit, 1, 1), [VoteKind::Yes]);
+        assert_eq!(fixture.begin(debit, 1), [VoteKind::Yes]);
         assert_eq!(fixture.transfer(debit), None);
         assert_eq!(replayed(&fixture.decide(debit, 1, verdict)), [true], "{verdict:?}");
     }
@@ -89,7 +89,7 @@ fn a_request_attached_to_a_cross_group_transfer_is_marked_replayed() {
 #[test]
 fn an_expired_wait_is_never_marked_replayed() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(outgoing(1, 1, 10), 1, 1);
+    fixture.begin(outgoing(1, 1, 10), 1);
     assert_eq!([0; 2].map(|_| fixture.transfer(move_money(2, 1, 2, 6))), [None, None]);
     fixture.time += LONG.0;
     assert_eq!(replayed(&fixture.run([])), [false, false]);
@@ -98,7 +98,7 @@ fn an_expired_wait_is_never_marked_replayed() {
 #[test]
 fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
     let mut fixture = LedgerFixture::new(G1);
-    assert_eq!(fixture.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(incoming(1, 1, 5), 1), [VoteKind::Yes]);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None);
     // The second one may have to wait for transactions in doubt; the third repeats one that waits.
     let batch = [move_money(3, 3, 2, 1), move_money(4, 1, 2, 12), move_money(2, 1, 2, 12)];
@@ -115,7 +115,7 @@ fn a_batch_at_once_names_the_transfers_that_wait_and_their_results_follow() {
 #[test]
 fn a_batch_marks_its_waiting_transactions_and_their_replies_follow() {
     let mut fixture = LedgerFixture::new(G1);
-    assert_eq!(fixture.prepare(incoming(1, 1, 5), 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.prepare(incoming(1, 1, 5), 1), [VoteKind::Yes]);
     // The second one has to wait for the transaction in doubt.
     let read = |id, account| keys::transaction_of(id, &[Operation::Read(AccountId(account))]);
     let outputs =
@@ -141,7 +141,7 @@ fn a_batch_marks_its_waiting_transactions_and_their_replies_follow() {
 fn an_in_doubt_debit_is_taken_off_until_it_aborts() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 8);
-    assert_eq!(fixture.begin(debit, 1, 1), [VoteKind::Yes]);
+    assert_eq!(fixture.begin(debit, 1), [VoteKind::Yes]);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 2)), Some(COMMITTED));
     assert_eq!(fixture.transfer(move_money(3, 1, 2, 8)), None);
     let outputs = fixture.decide(debit, 1, Verdict::Abort);
@@ -153,7 +153,7 @@ fn an_in_doubt_debit_is_taken_off_until_it_aborts() {
 #[test]
 fn one_group_credits_release_waiters_too() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.prepare(incoming(1, 1, 5), 1, 1);
+    fixture.prepare(incoming(1, 1, 5), 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None);
     let outputs = fixture.run_one(transfers(&[move_money(3, 3, 1, 2)]));
     assert_eq!(late(&outputs), [(2, 0, COMMITTED)]);
@@ -164,7 +164,7 @@ fn one_group_credits_release_waiters_too() {
 fn the_queue_is_first_in_first_out() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 10);
-    fixture.begin(debit, 1, 1);
+    fixture.begin(debit, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 6)), None);
     assert_eq!(fixture.transfer(move_money(3, 1, 2, 6)), None);
     assert_eq!(fixture.transfer(move_money(4, 1, 2, 4)), None);
@@ -177,7 +177,7 @@ fn the_queue_is_first_in_first_out() {
 fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
     let mut fixture = LedgerFixture::new(G1);
     let debit = outgoing(1, 1, 10);
-    fixture.begin(debit, 1, 1);
+    fixture.begin(debit, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 6)), None);
     fixture.time += LONG.0 - 1;
     assert_eq!(fixture.run([]), []);
@@ -191,7 +191,7 @@ fn waiting_ends_at_the_deadline_and_the_id_stays_open() {
 #[test]
 fn an_expired_waiter_unblocks_the_queue() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.begin(outgoing(1, 1, 5), 1, 1);
+    fixture.begin(outgoing(1, 1, 5), 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 8)), None);
     fixture.time += 10;
     assert_eq!(fixture.transfer(move_money(3, 1, 2, 3)), None, "not before the one that waits");
@@ -200,67 +200,26 @@ fn an_expired_waiter_unblocks_the_queue() {
 }
 
 #[test]
-fn a_prepare_waits_only_for_younger_ones() {
-    let mut fixture = LedgerFixture::new(G1);
-    let young = outgoing(1, 1, 8);
-    assert_eq!(fixture.begin(young, 1, 50), [VoteKind::Yes]);
-    assert_eq!(fixture.begin(outgoing(2, 1, 5), 1, 60), [VoteKind::Die]);
-    assert_eq!(fixture.begin(outgoing(3, 1, 5), 1, 40), [], "older: it waits");
-    assert_eq!(fixture.begin(outgoing(4, 1, 1), 1, 45), [VoteKind::Die], "younger than the one that waits");
-    let outputs = fixture.decide(young, 1, Verdict::Abort);
-    assert_eq!(votes(&outputs), [VoteKind::Yes]);
-    assert_eq!(fixture.ledger.view().in_doubt(), []);
-    assert_eq!(fixture.ledger.view().in_doubt_page().total, 1);
-}
-
-#[test]
-fn each_prepared_transaction_keeps_its_age_and_amount_in_any_order() {
-    let old = (outgoing(1, 1, 5), 10);
-    let young = (outgoing(2, 1, 3), 30);
-    for order in [[old, young], [young, old]] {
-        for (aborted, expected) in [(old.0, vec![]), (young.0, vec![VoteKind::Die])] {
-            let mut fixture = LedgerFixture::new(G1);
-            for (transfer, age) in order {
-                assert_eq!(fixture.begin(transfer, 1, age), [VoteKind::Yes]);
-            }
-            assert_eq!(fixture.begin(outgoing(3, 1, 3), 1, 20), [VoteKind::Die], "both amounts count");
-            fixture.decide(aborted, 1, Verdict::Abort);
-            assert_eq!(fixture.begin(outgoing(4, 1, 2 + aborted.amount), 1, 40), [VoteKind::Yes]);
-            assert_eq!(fixture.begin(outgoing(5, 1, 1), 1, 20), expected, "it waits only if the older one is gone");
-        }
-    }
-}
-
-#[test]
 fn a_waiting_prepare_is_rejected_when_the_decision_leaves_no_room() {
     let mut fixture = LedgerFixture::new(G1);
-    let young = outgoing(1, 1, 8);
-    fixture.begin(young, 1, 50);
-    fixture.begin(outgoing(3, 1, 5), 1, 40);
-    let outputs = fixture.decide(young, 1, Verdict::Commit);
+    let holder = outgoing(1, 1, 8);
+    fixture.begin(holder, 1);
+    fixture.begin(outgoing(3, 1, 5), 1);
+    let outputs = fixture.decide(holder, 1, Verdict::Commit);
     assert_eq!(votes(&outputs), [VoteKind::No(Reason::ExceedsCredits.into())]);
-}
-
-#[test]
-fn a_waiting_prepare_dies_when_an_older_one_is_prepared() {
-    let mut fixture = LedgerFixture::new(G1);
-    assert_eq!(fixture.prepare(incoming(1, 1, 10), 1, 90), [VoteKind::Yes]);
-    assert_eq!(fixture.begin(outgoing(2, 1, 15), 1, 50), [], "it waits for the younger credit");
-    // An older credit is prepared, so the waiting prepare would have to wait for an older one.
-    assert_eq!(fixture.prepare(incoming(3, 1, 1), 1, 40), [VoteKind::Yes, VoteKind::Die]);
 }
 
 #[test]
 fn a_waiting_prepare_expires_and_a_prepared_one_does_not() {
     let mut fixture = LedgerFixture::new(G1);
-    let young = incoming(1, 1, 8);
-    fixture.prepare(young, 1, 50);
+    let holder = incoming(1, 1, 8);
+    fixture.prepare(holder, 1);
     let waits = outgoing(2, 1, 15);
-    assert_eq!(fixture.begin(waits, 1, 40), []);
+    assert_eq!(fixture.begin(waits, 1), []);
     fixture.time = LONG.0 * 100;
-    assert_eq!(votes(&fixture.run([])), [VoteKind::Expired]);
+    assert_eq!(votes(&fixture.run([])), [VoteKind::TimedOut(0)]);
     assert_eq!(fixture.ledger.view().in_doubt().len(), 1);
-    assert!(is_resolved(&fixture.resolve(young, 1, Verdict::Commit)));
+    assert!(is_resolved(&fixture.resolve(holder, 1, Verdict::Commit)));
     assert_eq!(fixture.balance(1), 18);
 }
 
@@ -270,7 +229,7 @@ fn a_read_waits_for_a_quiet_moment_and_one_serves_all() {
     assert_eq!(reads(&fixture.run_one(read(1))), [Some(10)]);
     assert_eq!(reads(&fixture.run_one(read(109))), [None]);
     let credit = incoming(1, 1, 5);
-    fixture.prepare(credit, 1, 1);
+    fixture.prepare(credit, 1);
     assert_eq!(fixture.ledger.view().read(AccountId(1)), AccountReadResult::InDoubt);
     assert_eq!(fixture.run_one(read(1)), []);
     assert_eq!(fixture.run_one(read(1)), []);
@@ -282,7 +241,7 @@ fn a_read_waits_for_a_quiet_moment_and_one_serves_all() {
 #[test]
 fn a_read_that_waits_too_long_expires() {
     let mut fixture = LedgerFixture::new(G1);
-    fixture.prepare(incoming(1, 1, 5), 1, 1);
+    fixture.prepare(incoming(1, 1, 5), 1);
     fixture.run_one(read(1));
     fixture.time = LONG.0;
     assert_eq!(fixture.run([]), [ApplyOutput::ReadExpired(AccountId(1))]);
@@ -293,7 +252,7 @@ fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
     let limits = LedgerLimits { waiting: 1 << 20, ..LedgerLimits::default() };
     let mut fixture = LedgerFixture::with(G1, limits);
     let credit = incoming(1, 1, 5);
-    fixture.prepare(credit, 1, 1);
+    fixture.prepare(credit, 1);
     for _ in 0..27 {
         fixture.run_one(transfers(&vec![move_money(2, 1, 2, 12); 8_000]));
     }
@@ -305,13 +264,13 @@ fn a_snapshot_is_loaded_however_many_requests_wait_for_one_transfer() {
 #[test]
 fn a_full_queue_says_retry_and_records_nothing() {
     let mut fixture = LedgerFixture::with(G1, LedgerLimits { waiting: 2, ..LedgerLimits::default() });
-    fixture.prepare(incoming(1, 1, 5), 1, 70);
+    fixture.prepare(incoming(1, 1, 5), 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), None, "an attached one takes a place, too");
     assert_eq!(fixture.transfer(move_money(3, 1, 2, 12)), Some(TransferResult::Retry));
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 12)), Some(TransferResult::Retry));
     assert_eq!(fixture.run_one(read(1)), [ApplyOutput::ReadExpired(AccountId(1))]);
-    assert_eq!(fixture.begin(outgoing(4, 1, 15), 1, 1), [VoteKind::Expired], "older than all, but there is no place");
+    assert_eq!(fixture.begin(outgoing(4, 1, 15), 1), [VoteKind::Expired], "there is no place");
     assert_eq!(fixture.ledger.view().totals().ids, 0);
     assert!(is_resolved(&fixture.resolve(incoming(1, 1, 5), 1, Verdict::Commit)), "what ends a wait is never refused");
 }

@@ -271,12 +271,15 @@ pub struct TransactionDone {
     pub replies: Option<Vec<Reply>>,
     /// For a named transaction with an outcome: the decision, as in its [record](crate::model::Record::of).
     pub decision: Option<Decision>,
+    /// If it waited until its deadline: the account or key that it waited for, as an index into its
+    /// [subjects](crate::model::Transaction::subjects).
+    pub waited_for: Option<u32>,
 }
-wire_struct!(TransactionDone { result, replayed, replies; decision });
+wire_struct!(TransactionDone { result, replayed, replies; decision, waited_for });
 
 impl From<TransferResult> for TransactionDone {
     fn from(result: TransferResult) -> TransactionDone {
-        TransactionDone { result, replayed: false, replies: None, decision: None }
+        TransactionDone { result, replayed: false, replies: None, decision: None, waited_for: None }
     }
 }
 

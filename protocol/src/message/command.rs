@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::format::OLDEST;
-use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, TxnId};
+use crate::ids::{AccountId, Attempt, Ballot, BundleId, Epoch, TxnId};
 use crate::log::entry;
 use crate::message::moves::MoveCommand;
 use crate::message::step_batch::StepBatch;
@@ -342,8 +342,8 @@ wire_struct!(Submission { command, by });
 pub struct Begin {
     pub txn: TxnId,
     pub attempt: Attempt,
-    /// Its age, kept in retries and failovers.
-    pub age: Age,
+    /// Whether the attempt asks its groups one after the other, in ascending order, and so may wait in each.
+    pub is_ordered: bool,
     /// All participating groups, the coordinator's first.
     pub participants: Participants,
     pub action: EncodedAction,
@@ -352,24 +352,25 @@ pub struct Begin {
     /// The user, and its rights.
     pub by: Grant,
 }
-wire_struct!(Begin { txn, attempt, age, participants, action, deadline, by });
+wire_struct!(Begin { txn, attempt, is_ordered, participants, action, deadline, by });
 
 /// Prepares a transaction. Applying it yields the group's vote.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Prepare {
     pub txn: TxnId,
     pub attempt: Attempt,
-    pub age: Age,
+    /// As in [`Begin`]. Otherwise the prepare may only wait in the highest group with accounts or keys.
+    pub is_ordered: bool,
     /// All participating groups, the coordinator's first.
     pub participants: Participants,
     /// The operations. Each participant applies those on its own data.
     pub action: EncodedAction,
-    /// How long the prepare may wait for locks and funds.
+    /// The time until the coordinator stops waiting for votes.
     pub deadline: Span,
     /// The user, and its rights.
     pub by: Grant,
 }
-wire_struct!(Prepare { txn, attempt, age, participants, action, deadline, by });
+wire_struct!(Prepare { txn, attempt, is_ordered, participants, action, deadline, by });
 
 /// The decision on an attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

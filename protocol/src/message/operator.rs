@@ -636,6 +636,21 @@ pub struct InDoubtPage {
     pub waiting: u64,
     /// The group's date after the last entry.
     pub date: Date,
+    /// The accounts and keys at which the most operations wait, the busiest first; at most [`CONTENDED_LIMIT`].
+    #[serde(default)]
+    pub contended: Vec<Contended>,
+}
+
+/// Maximum number of accounts and keys in [`InDoubtPage::contended`].
+pub const CONTENDED_LIMIT: usize = 5;
+
+/// An account or a key at which operations wait.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Contended {
+    /// Such as `account 7` or `key stock/12`.
+    pub subject: String,
+    /// The number of operations that it blocks.
+    pub waiting: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

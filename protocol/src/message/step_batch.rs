@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::command::{Begin, BundleGrants, Command, Decide, Prepare, Resolve, Verdict};
 use super::txn::{Resolved, TxnMessage, Vote, VoteKind};
-use crate::ids::{Age, Attempt, GroupId, TxnId};
+use crate::ids::{Attempt, GroupId, TxnId};
 use crate::model::Reply;
 use crate::planted::planted;
 use crate::time::Moment;
@@ -72,15 +72,15 @@ impl BatchedSteps {
         }
         Ok(match (tag, fields) {
             (PREPARE, 7) => {
-                let age = Age { counter: u64::decode(reader)?, id: txn.id };
+                let is_ordered = bool::decode(reader)?;
                 let participants = Decode::decode(reader)?;
                 let action = Decode::decode(reader)?;
                 let deadline = Decode::decode(reader)?;
                 let by = self.batch.by.of(self.index).clone();
                 if is_home {
-                    Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
+                    Command::Begin(Begin { txn, attempt, is_ordered, participants, action, deadline, by })
                 } else {
-                    Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by })
+                    Command::Prepare(Prepare { txn, attempt, is_ordered, participants, action, deadline, by })
                 }
             }
             (COMMIT, 4) => {
@@ -126,9 +126,8 @@ impl Command {
     #[inline]
     pub fn batched_between(&self, group: GroupId) -> Option<(GroupId, GroupId)> {
         let (attempt, fits) = match self {
-            Command::Begin(Begin { txn, attempt, age, action, .. })
-            | Command::Prepare(Prepare { txn, attempt, age, action, .. }) => {
-                (attempt, age.id == txn.id && action.encoded_len() <= BATCHED_BYTES)
+            Command::Begin(Begin { attempt, action, .. }) | Command::Prepare(Prepare { attempt, action, .. }) => {
+                (attempt, action.encoded_len() <= BATCHED_BYTES)
             }
             Command::Decide(Decide { attempt, verdict: Verdict::Commit, replies, .. }) => {
                 (attempt, replies.iter().all(|reply| matches!(reply, Reply::Done(_))))
@@ -156,13 +155,13 @@ impl StepBatchBuilder {
             return false;
         }
         match step {
-            Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
-            | Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }) => {
+            Command::Begin(Begin { txn, attempt, is_ordered, participants, action, deadline, by })
+            | Command::Prepare(Prepare { txn, attempt, is_ordered, participants, action, deadline, by }) => {
                 let is_set = planted!(Bug::StepBatchHasOneUser => !self.by.all().is_empty(), else false);
                 if !is_set && !self.by.set(self.count, by) {
                     return false;
                 }
-                self.encode(&[&PREPARE, txn, attempt, &age.counter, participants, action, deadline]);
+                self.encode(&[&PREPARE, txn, attempt, is_ordered, participants, action, deadline]);
             }
             Command::Decide(Decide { txn, attempt, at, .. }) | Command::Resolve(Resolve { txn, attempt, at, .. }) => {
                 self.encode(&[&COMMIT, txn, attempt, at]);
@@ -219,7 +218,6 @@ pub fn batch_steps(proposals: impl IntoIterator<Item = Command>, group: GroupId)
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct StepBatchReply {
     pub group: GroupId,
-    pub counter: u64,
     /// The latest date and the greatest timestamp of the votes. No decision on any of them is below these.
     pub at: Moment,
     /// The attempts on which it votes yes, without values.
@@ -230,7 +228,7 @@ pub struct StepBatchReply {
     /// not wait.
     pub waiting: Vec<(TxnId, Attempt)>,
 }
-wire_struct!(StepBatchReply { group, counter, at, yes, resolved, waiting });
+wire_struct!(StepBatchReply { group, at, yes, resolved, waiting });
 
 impl StepBatchReply {
     pub fn count(&self) -> usize {
@@ -240,12 +238,11 @@ impl StepBatchReply {
     /// Adds a participant's message. Returns false if it must be sent separately.
     pub fn push(&mut self, message: &TxnMessage) -> bool {
         match message {
-            TxnMessage::Vote(Vote { txn, attempt, vote, counter, at, values, .. })
+            TxnMessage::Vote(Vote { txn, attempt, vote, at, values, .. })
                 if values.is_empty() && planted!(Bug::BatchedVotesAllYes => true, else *vote == VoteKind::Yes) =>
             {
                 // The votes share their latest moment, so that no commit can be earlier than one of its votes.
                 let is_later = planted!(Bug::BatchedVotesAtFirst => self.yes.is_empty(), else true);
-                self.counter = self.counter.max(*counter);
                 self.at = if is_later { self.at.latest(*at) } else { self.at };
                 self.yes.push((*txn, *attempt));
             }
@@ -262,9 +259,8 @@ impl StepBatchReply {
     pub fn votes(&self) -> impl Iterator<Item = Vote> {
         let group = self.group;
         let vote = VoteKind::Yes;
-        let counter = self.counter;
         let at = self.at;
-        self.yes.iter().map(move |&(txn, attempt)| Vote { txn, attempt, group, vote, counter, at, values: Vec::new() })
+        self.yes.iter().map(move |&(txn, attempt)| Vote { txn, attempt, group, vote, at, values: Vec::new() })
     }
 
     /// Empties the reply. Returns a single vote or acknowledgement as a plain message, and several as a batch.

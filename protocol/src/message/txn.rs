@@ -190,10 +190,16 @@ pub enum VoteKind {
     Yes,
     /// The current state does not allow the transaction; the rejection is final.
     No(Rejection),
-    /// Wait-die: a younger transaction may not wait for older ones. Abort, and retry with the same age.
-    Die,
-    /// The prepare waited until its deadline, or the queue was full: abort. The id has no outcome.
+    /// The prepare would have to wait, but the attempt may hold something in a higher group: abort, and ask the groups
+    /// in ascending order.
+    Blocked,
+    /// Another attempt or operation is still in progress under the id: abort, and retry after a pause.
+    InProgress,
+    /// The group cannot take the prepare now, for example because its queue is full: abort. The id has no outcome.
     Expired,
+    /// The prepare waited until its deadline for the action's [subject](crate::model::Action::subjects) with this index:
+    /// abort. The id has no outcome.
+    TimedOut(u32),
     /// The transaction has committed here before.
     AlreadyCommitted,
     /// The group does not own the accounts or keys of the transaction.
@@ -208,14 +214,12 @@ pub struct Vote {
     pub attempt: Attempt,
     pub group: GroupId,
     pub vote: VoteKind,
-    /// The participant's age counter. The coordinator raises its own to it.
-    pub counter: u64,
     /// When the vote was given. The decision has neither an earlier date nor a lower timestamp.
     pub at: Moment,
     /// For a yes vote: the replies to operations on this group's data, read under its locks.
     pub values: Vec<OperationReply>,
 }
-wire_struct!(Vote { txn, attempt, group, vote, counter, at, values });
+wire_struct!(Vote { txn, attempt, group, vote, at, values });
 
 /// Acknowledges a `Resolve`, from applied state.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -365,17 +369,22 @@ mod vote_kind {
     use crate::model::Rejection;
     use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
+    /// The tag of `TimedOut`, to which its index is added.
+    const TIMED_OUT: u64 = 256;
+
     // 0 is a yes vote, 64 and above are the special ones, anything else is a rejection.
     impl Encode for VoteKind {
         fn encode(&self, out: &mut Vec<u8>) {
             match self {
                 VoteKind::Yes => 0u8.encode(out),
                 VoteKind::No(rejection) => rejection.encode(out),
-                VoteKind::Die => 64u8.encode(out),
+                VoteKind::Blocked => 64u8.encode(out),
                 VoteKind::Expired => 65u8.encode(out),
                 VoteKind::AlreadyCommitted => 66u8.encode(out),
                 VoteKind::Moved => 67u8.encode(out),
                 VoteKind::Denied => 68u8.encode(out),
+                VoteKind::InProgress => 69u8.encode(out),
+                VoteKind::TimedOut(subject) => (TIMED_OUT + u64::from(*subject)).encode(out),
             }
         }
     }
@@ -385,12 +394,16 @@ mod vote_kind {
             match Rejection::decode_or_tag(reader)? {
                 Ok(rejection) => Ok(VoteKind::No(rejection)),
                 Err(0) => Ok(VoteKind::Yes),
-                Err(64) => Ok(VoteKind::Die),
+                Err(64) => Ok(VoteKind::Blocked),
                 Err(65) => Ok(VoteKind::Expired),
                 Err(66) => Ok(VoteKind::AlreadyCommitted),
                 Err(67) => Ok(VoteKind::Moved),
                 Err(68) => Ok(VoteKind::Denied),
-                Err(tag) => Err(DecodeError::Tag(tag)),
+                Err(69) => Ok(VoteKind::InProgress),
+                Err(tag) => {
+                    let subject = tag.checked_sub(TIMED_OUT).and_then(|subject| u32::try_from(subject).ok());
+                    subject.map(VoteKind::TimedOut).ok_or(DecodeError::Tag(tag))
+                }
             }
         }
     }

@@ -187,6 +187,17 @@ pub enum Subject<'a> {
     Name(&'a TxnName),
 }
 
+/// Such as `account 7` or `key stock/12`. The bytes of a key that are not printable ASCII are escaped.
+impl std::fmt::Display for Subject<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Subject::Account(account) => write!(f, "account {account}"),
+            Subject::Key(key) => write!(f, "key {}", key.as_bytes().escape_ascii()),
+            Subject::Name(name) => write!(f, "name {name}"),
+        }
+    }
+}
+
 impl Condition {
     /// The account, key or name that it examines, if any.
     pub fn subject(&self) -> Option<Subject<'_>> {

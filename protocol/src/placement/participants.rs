@@ -177,6 +177,13 @@ impl Participants {
         self.groups.iter().map(|(group, _)| *group)
     }
 
+    /// Whether a group has accounts or keys of the action. A group that only has names locks nothing.
+    pub fn has_data_in(&self, group: GroupId, action: &Action, map: &ShardMap) -> bool {
+        let shards = self.shards_of(group);
+        let data = action.subjects().filter(|subject| !matches!(subject, Subject::Name(_)));
+        data.filter_map(|subject| subject.shard(map, &self.relocated[..])).any(|shard| shards.contains(&shard))
+    }
+
     /// Whether a group takes part.
     pub fn contains(&self, group: GroupId) -> bool {
         self.groups().any(|other| other == group)

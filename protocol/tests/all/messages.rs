@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Age, Attempt, Ballot, BundleId, MoveId, TxnId};
+use drachma_protocol::ids::{Attempt, Ballot, BundleId, MoveId, TxnId};
 use drachma_protocol::log::claim::{Claim, ClaimSource, Claims, Dismissal};
 use drachma_protocol::log::lineage::{Leadership, Lineage, LogMark, LogStart};
 use drachma_protocol::log::proof::MarkProof;
@@ -56,13 +56,13 @@ use drachma_protocol::message::moves::{
 };
 use drachma_protocol::message::operator::{
     AccountLocation, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall,
-    AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Counter, HistoryStatus, InDoubtPage,
-    InDoubtRow, KeysCall, KeysPage, KindPerformance, LatencyStatus, LeaderHandoverCall, LeaderHandoverDone,
-    LeaderHandoverResult, LeaderPhase, LeaderStatus, LedgerTotals, LinkStatus, LocateAccountsCall, LocateAccountsPage,
-    LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall, MovedAccountsPage,
-    MovesPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall,
-    Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult, ReplicaStatus,
-    RunningClosing, ShardStatus, ShardsPage, StuckClosing, Totals,
+    AccountsPage, ActorStatus, BootstrapInfo, ClockStatus, ClocksStatus, Contended, Counter, HistoryStatus,
+    InDoubtPage, InDoubtRow, KeysCall, KeysPage, KindPerformance, LatencyStatus, LeaderHandoverCall,
+    LeaderHandoverDone, LeaderHandoverResult, LeaderPhase, LeaderStatus, LedgerTotals, LinkStatus, LocateAccountsCall,
+    LocateAccountsPage, LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovedAccountsCall,
+    MovedAccountsPage, MovesPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage,
+    PageCall, Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult,
+    ReplicaStatus, RunningClosing, ShardStatus, ShardsPage, StuckClosing, Totals,
 };
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, ClaimsUpdate, Commit, FetchChosen, FetchFile, FetchRows,
@@ -271,7 +271,7 @@ fn every_definition_matches_the_code() {
     tolerant_records!(definitions, checked:
         NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress,
         AccountsCall, PageCall, OutcomesCall, LeaderStatus, ReplicaStatus, NodeStatus, ActorStatus,
-        Counter, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, InDoubtRow, Totals,
+        Counter, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Contended, InDoubtRow, Totals,
         LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall, KeysPage,
         LeaderHandoverCall, LeaderHandoverDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody,
         GroupSlot, FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, LatencyStatus, LinkStatus,
@@ -361,7 +361,7 @@ fn every_definition_matches_the_code() {
     checked.insert("LineKey".to_owned());
     choices!(definitions, checked, owned, KINDS: Action);
     records!(definitions, checked:
-        Age, BundleId, MoveId, LogStart, RememberedAck, StepBatch, StepBatchReply, Prepare, Resolve, Bundle, BundleEnd,
+        BundleId, MoveId, LogStart, RememberedAck, StepBatch, StepBatchReply, Prepare, Resolve, Bundle, BundleEnd,
         LeaderStart, BundleGrants, Submission, Begin, Decide, Forget, ReadCommand, Cancel, MoveOffer, MovePiece,
         MoveEnd, MoveProgress, StreamId, HistoryCursor, MoveSeal, HostRefusal, Handover, ShardSummary, PreVoteRequest,
         PreVoteReply, PaxosPrepare, Promise, Synchronise, Accept, Accepted, Commit, Heartbeat, HeartbeatAck,

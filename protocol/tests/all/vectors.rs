@@ -474,7 +474,10 @@ fn found() -> Vec<VersionedReply> {
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn transaction_item(index: u32, result: TransferResult, replies: Option<Vec<Reply>>) -> TransactionItem {
-    TransactionItem { index, done: TransactionDone { result, replayed: false, replies, decision: None } }
+    TransactionItem {
+        index,
+        done: TransactionDone { result, replayed: false, replies, decision: None, waited_for: None },
+    }
 }
 
 fn responses() -> Vec<Value> {
@@ -512,6 +515,7 @@ fn responses() -> Vec<Value> {
                 replayed: false,
                 replies: Some(replies()),
                 decision: None,
+                waited_for: None,
             }),
         ),
         (
@@ -521,6 +525,7 @@ fn responses() -> Vec<Value> {
                 replayed: true,
                 replies: None,
                 decision: None,
+                waited_for: None,
             }),
         ),
         (

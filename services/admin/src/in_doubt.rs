@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, TxnId};
-use drachma_protocol::message::operator::{InDoubtPage, InDoubtRow, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{
+    Contended, InDoubtPage, InDoubtRow, NoArguments, OperatorAnswer, OperatorCall,
+};
 use drachma_protocol::model::Action;
 use drachma_protocol::time::Date;
 
@@ -19,6 +21,8 @@ pub struct InDoubtSurvey {
     pub omitted: u64,
     /// The groups of which no replica responds.
     pub silent: Vec<GroupId>,
+    /// The accounts and keys at which the most operations wait, by group.
+    pub contended: BTreeMap<GroupId, Vec<Contended>>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +62,7 @@ impl InDoubtSurvey {
 
     fn from_pages(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> InDoubtSurvey {
         let omitted = pages.values().map(|page| page.total.saturating_sub(page.rows.len() as u64)).sum();
+        let contended = pages.iter().map(|(group, page)| (*group, page.contended.clone())).collect();
         let mut parts: BTreeMap<TxnId, Vec<(GroupId, InDoubtRow)>> = BTreeMap::new();
         for (group, page) in pages {
             for row in page.rows {
@@ -66,7 +71,7 @@ impl InDoubtSurvey {
         }
         let mut transactions: Vec<_> = parts.into_values().filter_map(|rows| merge(&rows, &serves)).collect();
         transactions.sort_by_key(|in_doubt| in_doubt.since);
-        InDoubtSurvey { transactions, omitted, silent: Vec::new() }
+        InDoubtSurvey { transactions, omitted, silent: Vec::new(), contended }
     }
 }
 
@@ -110,7 +115,8 @@ mod tests {
         };
         // g1 is the home. `holders` have the transaction in doubt, and `down` is the group that does not serve, or 0.
         let waits_for = |holders: &[u16], down: u16| {
-            let page = InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9) };
+            let page =
+                InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9), contended: Vec::new() };
             let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();
             let survey = InDoubtSurvey::from_pages(pages, |group| group.0 != down);
             assert_eq!((survey.transactions.len(), survey.omitted), (1, 0));

@@ -15,7 +15,7 @@ use drachma::cli::output;
 /// `drachma sim check`. What is not given has the model's own default.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArgs {
-    /// The model: `paxos`, `commit`, `bundles`, `move` or `members`
+    /// The model: `paxos`, `commit`, `bundles`, `waiting`, `move` or `members`
     pub model: String,
     /// Maximum number of steps of a path [default: all]
     #[arg(long, value_name = "N")]
@@ -77,7 +77,8 @@ pub(crate) struct CheckArgs {
     /// 1]
     #[arg(long, value_name = "N")]
     pub cancels: Option<u8>,
-    /// How often a client may repeat a request that has no final response (only `commit` and `bundles`) [default: 1]
+    /// How often a client may repeat a request that has no final response (only `commit`, `bundles` and `waiting`)
+    /// [default: 1; for `waiting` 0]
     #[arg(long, value_name = "N")]
     pub retries: Option<u8>,
     /// Also check this invariant: `log-matching` or `lost-tails` (`paxos`, `members`), `votes-are-applied` (`commit`,
@@ -176,10 +177,14 @@ fn options(name: ModelName, args: &CheckArgs) -> Result<Options, Failure> {
         return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));
     }
     if matches!(name, ModelName::Paxos | ModelName::Members) && args.cancels.is_some() {
-        return Err(Failure::usage("`--cancels` works only with the models `commit`, `bundles` and `move`".to_owned()));
+        return Err(Failure::usage(
+            "`--cancels` works only with the models `commit`, `bundles`, `waiting` and `move`".to_owned(),
+        ));
     }
-    if !matches!(name, ModelName::Commit | ModelName::Bundles) && args.retries.is_some() {
-        return Err(Failure::usage("`--retries` works only with the models `commit` and `bundles`".to_owned()));
+    if !matches!(name, ModelName::Commit | ModelName::Bundles | ModelName::Waiting) && args.retries.is_some() {
+        return Err(Failure::usage(
+            "`--retries` works only with the models `commit`, `bundles` and `waiting`".to_owned(),
+        ));
     }
     if name != ModelName::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
@@ -240,7 +245,7 @@ fn bounds(name: ModelName, options: &Options) -> String {
             format!("{retries} retries, {} cancels, {} lost groups", options.cancels, u8::from(options.lost))
         }
         ModelName::Members => format!("{} voters exchanged", options.exchanged),
-        ModelName::Commit => format!("{retries} retries"),
+        ModelName::Commit | ModelName::Waiting => format!("{retries} retries"),
         ModelName::Paxos => format!("{moves} leader handovers"),
     };
     format!(

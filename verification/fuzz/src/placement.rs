@@ -85,7 +85,6 @@ fn serve() -> Serve {
         ballot: Ballot::default(),
         time: LogTime(0),
         date: Date(0),
-        counter: 0,
         map: shard_map(),
         coordinated: Vec::new(),
         in_doubt: Vec::new(),

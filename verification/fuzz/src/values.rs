@@ -5,8 +5,8 @@ use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
 use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration,
-    ShardId, Slot, TransferId, TxnId,
+    AccountId, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, ShardId,
+    Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
@@ -134,10 +134,6 @@ impl FuzzInput<'_> {
     fn cancel_call(&mut self) -> CancelCall {
         let (txn, name) = self.id_or_name();
         CancelCall { txn, deadline: self.span(), name }
-    }
-
-    fn age(&mut self) -> Age {
-        Age { counter: self.number(), id: TransferId(u128::from(self.below(8))) }
     }
 
     pub(crate) fn verdict(&mut self) -> Verdict {
@@ -387,7 +383,7 @@ impl FuzzInput<'_> {
         Prepare {
             txn,
             attempt: self.attempt(),
-            age: self.age(),
+            is_ordered: self.below(2) == 0,
             participants: self.participants(&action),
             action: action.into(),
             deadline: self.span(),
@@ -410,9 +406,8 @@ impl FuzzInput<'_> {
             17 => {
                 let [yes, resolved, waiting] = [(); 3]
                     .map(|()| known.iter().chain([&(txn, attempt)]).filter(|_| self.once_in(4)).copied().collect());
-                let counter = self.number();
                 let at = self.moment();
-                TxnMessage::StepBatchReply(StepBatchReply { group, counter, at, yes, resolved, waiting })
+                TxnMessage::StepBatchReply(StepBatchReply { group, at, yes, resolved, waiting })
             }
             0 => TxnMessage::Prepare(self.prepare()),
             1 => {
@@ -426,21 +421,15 @@ impl FuzzInput<'_> {
                     VoteKind::Yes,
                     VoteKind::Yes,
                     VoteKind::No(rejection),
-                    VoteKind::Die,
+                    VoteKind::Blocked,
+                    VoteKind::InProgress,
+                    VoteKind::TimedOut(1),
                     VoteKind::Expired,
                     VoteKind::AlreadyCommitted,
                     VoteKind::Moved,
                     VoteKind::Denied,
                 ]);
-                TxnMessage::Vote(Vote {
-                    txn,
-                    attempt,
-                    group,
-                    vote,
-                    counter: self.number(),
-                    at: self.moment(),
-                    values: self.answers(),
-                })
+                TxnMessage::Vote(Vote { txn, attempt, group, vote, at: self.moment(), values: self.answers() })
             }
             4 => TxnMessage::Resolve(Resolve {
                 txn,
@@ -526,11 +515,7 @@ impl FuzzInput<'_> {
             let prepare = self.prepare();
             let attempt = Attempt { number, ..attempt };
             known.push((prepare.txn, attempt));
-            steps.push(Command::Prepare(Prepare {
-                attempt,
-                age: Age { id: prepare.txn.id, ..prepare.age },
-                ..prepare
-            }));
+            steps.push(Command::Prepare(Prepare { attempt, ..prepare }));
             if self.once_in(2) {
                 let (txn, attempt) = self.pick(&known);
                 let verdict = Verdict::Commit;
@@ -566,9 +551,9 @@ impl FuzzInput<'_> {
         match self.below(16) {
             0..=4 => Command::client(self.client_command(), self.grant()),
             5 => {
-                let Prepare { txn, age, participants, action, deadline, .. } = self.prepare();
+                let Prepare { txn, is_ordered, participants, action, deadline, .. } = self.prepare();
                 let attempt = self.own_attempt(leader);
-                Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by: self.grant() })
+                Command::Begin(Begin { txn, attempt, is_ordered, participants, action, deadline, by: self.grant() })
             }
             6 => {
                 let attempt = self.own_attempt(leader);

@@ -247,7 +247,14 @@ bugs! {
     ReceivedNotCounted = "received-not-counted", Crash: "What comes from other groups is not counted.";
     // Keys and transactions.
     ConditionUnlocked = "condition-unlocked", Safety: "What a condition is about is not locked.";
+    FloorsNotKept = "floors-not-kept", Safety: "A change may break a prepared transaction's condition on a balance.";
+    ConditionIgnoresDoubt = "condition-ignores-doubt", Safety:
+        "A condition on a balance is evaluated although a transaction in doubt could break it.";
     SharedLockFree = "shared-lock-free", Safety: "A shared lock excludes nobody.";
+    WaitsInAnyGroup = "waits-in-any-group", Safety: "An attempt that asks all groups at once may wait in each.";
+    OrderedAttemptResumed = "ordered-attempt-resumed", Safety:
+        "A new leader asks all groups of an ordered attempt at once.";
+    BlockedRetriedAtOnce = "blocked-retried-at-once", Safety: "The retry of a blocked attempt is not ordered.";
     ScanUnlocked = "scan-unlocked", Safety: "A scan does not lock its range.";
     SwapValuesIgnored = "swap-values-ignored", Safety:
         "A swap writes what its own group knows of the other one, not what was decided.";

@@ -37,7 +37,7 @@ names! {
     WHYS, why of RefusalReason: {
         NotLeader, NoQuorum, Overloaded, Moved, Expired, Malformed, WrongNode, Lagging, Level, Denied, Deposed,
     }
-    VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
+    VOTES, vote of VoteKind: { Yes, No(_), Blocked, InProgress, Expired, TimedOut(_), AlreadyCommitted, Moved, Denied }
     LEADER_HANDOVERS, leader_handover of LeaderHandoverResult: {
         Moved, Already, NotMember, Down, Lagging, NotTaken, Busy
     }

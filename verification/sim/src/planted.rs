@@ -80,6 +80,7 @@ fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
         Bug::UnknownBundleEnded => {
             (ModelName::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
         }
+        Bug::OrderedAttemptResumed => (ModelName::Waiting, Options::of(ModelName::Waiting)),
         Bug::BundleEndsTogether => (ModelName::Bundles, Options::of(ModelName::Bundles)),
         // These only matter if a node is lost for good in the midst of a change, and the end of a run heals all of its
         // voters.
@@ -280,6 +281,8 @@ fn focus_for(bug: Bug) -> Option<String> {
         Bug::ConditionUnlocked | Bug::ScanUnlocked | Bug::QueryInDoubt | Bug::VersionsStay => {
             format!("{ACROSS},loss=50,keys=100")
         }
+        Bug::WaitsInAnyGroup | Bug::BlockedRetriedAtOnce => format!("{ACROSS},groups=3,keys=100"),
+        Bug::FloorsNotKept | Bug::ConditionIgnoresDoubt => format!("{ACROSS},groups=2,loss=50,pending=100"),
         // A coordinator must stall until its node leads again, and no later leader may find the bundle.
         Bug::LateBundlePrepared => format!("{ACROSS},groups=2,replicas=3,stalls=20000,moves=200000,safety=3s"),
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),

@@ -68,7 +68,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardGeneration, Slot, TransferId, TxnId,
 };
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, ReadCall, Response};
@@ -370,7 +370,7 @@ fn prepare(id: u64) -> Command {
     Command::Prepare(Prepare {
         txn: TxnId::from(&transfer),
         attempt,
-        age: Age { counter: 1, id: transfer.id },
+        is_ordered: false,
         participants: Action::from(transfer).participants(&genesis().map),
         action: transfer.into(),
         deadline: DEADLINE,

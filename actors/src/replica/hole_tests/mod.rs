@@ -226,7 +226,7 @@ fn an_operation_never_meets_a_hole_whenever_the_disk_fails() {
     // file.
     let in_doubt = move_money(5_000, 3, 11, 10);
     let late = move_money(5_001, 3, 4, 1);
-    fixture.begin(in_doubt, 1, 1);
+    fixture.begin(in_doubt, 1);
     fixture.run_one(transaction_command(&Transaction::new(
         TransferId(5_002),
         Vec::new(),

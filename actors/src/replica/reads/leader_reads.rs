@@ -3,7 +3,7 @@
 //! A read must be evaluated at a log position where nothing that it reads is in doubt, because such a transaction may
 //! already be visible in another group. Usually that is the current one. Otherwise the read is parked, because most
 //! transactions are resolved within a round trip. If that does not happen, one command in the log serves all waiting
-//! reads of the account. There it holds back younger prepares, so that even a hot account reaches such a position. This
+//! reads of the account. There it holds back later prepares, so that even a hot account reaches such a position. This
 //! happens at most every 20 ms per account.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -8,8 +8,7 @@ use crate::role::local::{Follow, LocalMessage, Serve};
 use crate::role::{Input, Message};
 use drachma_ledger::output::{CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId, TransferId,
-    TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId, TransferId, TxnId,
 };
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
@@ -125,13 +124,13 @@ impl<'a> Words<'a> {
         verdict(word)
     }
 
-    /// `record TRANSFER ATTEMPT age=N deadline=MS [vote=V] [verdict=V]`
+    /// `record TRANSFER ATTEMPT deadline=MS [vote=V] [verdict=V] [ordered]`
     pub(super) fn record(&mut self) -> CoordinatedTxn {
         let transfer = self.transfer();
         CoordinatedTxn {
             txn: TxnId::from(&transfer),
             attempt: self.attempt(HOME),
-            age: Age { counter: self.key("age").unwrap_or(1), id: transfer.id },
+            is_ordered: self.flag("ordered"),
             participants: Action::from(transfer).participants(&map()),
             action: transfer.into(),
             deadline: LogTime(self.key::<u64>("deadline").unwrap_or(1000) * 1000),
@@ -190,7 +189,9 @@ pub(super) fn reason(word: &str) -> Reason {
 fn vote(word: &str) -> VoteKind {
     match word {
         "yes" => VoteKind::Yes,
-        "die" => VoteKind::Die,
+        "blocked" => VoteKind::Blocked,
+        "in_progress" => VoteKind::InProgress,
+        "timed_out" => VoteKind::TimedOut(1),
         "expired" => VoteKind::Expired,
         "moved" => VoteKind::Moved,
         "denied" => VoteKind::Denied,
@@ -271,7 +272,7 @@ fn request(me: Address, words: &mut Words<'_>) -> Input {
     Input::Request { origin, request: Request { group, call: Call::Command(command) }, by }
 }
 
-// `serve ballot=N [counter=N] [time=MS]`; `follow [leader=NODE] [no_quorum]`
+// `serve ballot=N [time=MS]`; `follow [leader=NODE] [no_quorum]`
 fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage {
     if verb == "follow" {
         return LocalMessage::Follow(Follow { leader: words.key("leader"), no_quorum: words.flag("no_quorum") });
@@ -281,7 +282,6 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
         ballot: round(words.key("ballot").expect("serve ballot=N")),
         time: LogTime(words.key::<u64>("time").unwrap_or(0) * 1000),
         date: words.date(),
-        counter: words.key("counter").unwrap_or(0),
         coordinated,
         in_doubt,
         bundles,
@@ -290,7 +290,7 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
     })
 }
 
-// `begun|void TXN ATTEMPT`, `known ... committed|REASON`, `voted ... VOTE [counter=N]`, `decided ... VERDICT`,
+// `begun|void TXN ATTEMPT`, `known ... committed|REASON`, `voted ... VOTE`, `decided ... VERDICT`,
 // `resolved ...`, each with `home=G`; `due TXN PENDING:DEBIT->CREDIT:AMOUNT`
 fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     if verb == "due" {
@@ -309,8 +309,7 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
         "denied" => TxnOutput::Denied { txn, attempt },
         "voted" => {
             let vote = words.vote();
-            let counter = words.key("counter").unwrap_or(0);
-            TxnOutput::Voted { txn, attempt, vote, counter, at, values: Vec::new() }
+            TxnOutput::Voted { txn, attempt, vote, at, values: Vec::new() }
         }
         "decided" => {
             let verdict = words.verdict();
@@ -340,7 +339,7 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             TxnMessage::Prepare(Prepare {
                 txn: TxnId::from(&transfer),
                 attempt,
-                age: Age { counter: words.key("age").unwrap_or(1), id: transfer.id },
+                is_ordered: words.flag("ordered"),
                 participants: [group, words.key("other").unwrap_or(GroupId(2))].map(whole).to_vec().into(),
                 action: transfer.into(),
                 deadline: Span::from_millis(words.key("deadline").unwrap_or(1500)),
@@ -362,8 +361,7 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             let txn = words.txn();
             let attempt = words.attempt(HOME);
             let vote = words.vote();
-            let counter = words.key("counter").unwrap_or(0);
-            TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, at: words.date().into(), values: Vec::new() })
+            TxnMessage::Vote(Vote { txn, attempt, group, vote, at: words.date().into(), values: Vec::new() })
         }
         "ack" => TxnMessage::Resolved(Resolved { txn: words.txn(), attempt: words.attempt(HOME), group }),
         "inquire" => TxnMessage::Inquire(Inquire { txn: words.txn(), attempt: words.attempt(HOME), group }),

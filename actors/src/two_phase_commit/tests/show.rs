@@ -1,6 +1,6 @@
 //! Formats effects as lines of a script.
 
-use drachma_protocol::ids::{Age, Attempt, TxnId};
+use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::command::{Command, Verdict};
 use drachma_protocol::message::txn::{TxnMessage, VoteKind};
@@ -51,16 +51,16 @@ fn keys(attempts: &[(TxnId, Attempt)]) -> String {
     attempts.iter().map(|(id, attempt)| txn(id, attempt)).collect::<Vec<_>>().join(", ")
 }
 
-fn content(action: &EncodedAction, age: &Age, participants: &Participants, deadline: Span) -> String {
+fn content(action: &EncodedAction, is_ordered: bool, participants: &Participants, deadline: Span) -> String {
     let groups: Vec<String> = participants.groups().map(|group| group.to_string()).collect();
     let what = match action.decode().expect("the roles only send well-formed actions") {
         Action::Transfer(transfer) => format!("{}->{}:{}", transfer.debit, transfer.credit, transfer.amount),
         Action::Expire(expire) => format!("expire {:x}:{}->{}", expire.pending.0, expire.debit, expire.credit),
         Action::Transaction(_) => panic!("the scripts have no transactions"),
     };
-    let age = age.counter;
+    let order = if is_ordered { " ordered" } else { "" };
     let groups = groups.join(",");
-    format!("{what} age {age} in {groups} within {}", millis(deadline))
+    format!("{what}{order} in {groups} within {}", millis(deadline))
 }
 
 pub(super) fn date(Moment { date, .. }: Moment) -> String {
@@ -78,10 +78,18 @@ fn verdict(verdict: Verdict) -> String {
 fn command(command: &Command) -> String {
     match command {
         Command::Begin(b) => {
-            format!("Begin {} {}", txn(&b.txn, &b.attempt), content(&b.action, &b.age, &b.participants, b.deadline))
+            format!(
+                "Begin {} {}",
+                txn(&b.txn, &b.attempt),
+                content(&b.action, b.is_ordered, &b.participants, b.deadline)
+            )
         }
         Command::Prepare(p) => {
-            format!("Prepare {} {}", txn(&p.txn, &p.attempt), content(&p.action, &p.age, &p.participants, p.deadline))
+            format!(
+                "Prepare {} {}",
+                txn(&p.txn, &p.attempt),
+                content(&p.action, p.is_ordered, &p.participants, p.deadline)
+            )
         }
         Command::Decide(d) => format!("Decide {} {}{}", txn(&d.txn, &d.attempt), verdict(d.verdict), date(d.at)),
         Command::Resolve(r) => format!("Resolve {} {}{}", txn(&r.txn, &r.attempt), verdict(r.verdict), date(r.at)),
@@ -107,7 +115,7 @@ fn txn_message(message: &TxnMessage) -> String {
                 VoteKind::No(rejection) => format!("no {}", rejection.reason),
                 other => format!("{other:?}").to_lowercase(),
             };
-            format!("Vote {} {kind} counter {}{}", txn(&v.txn, &v.attempt), v.counter, date(v.at))
+            format!("Vote {} {kind}{}", txn(&v.txn, &v.attempt), date(v.at))
         }
         TxnMessage::Resolved(r) => format!("Resolved {}", txn(&r.txn, &r.attempt)),
         TxnMessage::Inquire(i) => format!("Inquire {}", txn(&i.txn, &i.attempt)),

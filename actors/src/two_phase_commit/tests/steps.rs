@@ -36,17 +36,16 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// The transactions of g3 are the youngest.
     fn new() -> Cluster {
         let mut cluster = Cluster::default();
-        for (number, counter) in [(1, 0), (2, 0), (3, 100)] {
+        for number in 1..=3 {
             let group = GroupId(number);
             cluster.ledgers.insert(group, Ledger::new(7, &testing::genesis(group, map(), 300)));
             let start = LeaderStart { ballot: parse::round(5), members: None, capacity: Capacity::default() };
             cluster.apply(group, EntryContent::LeaderStart(start));
             for me in ROLES.map(|role| leader(number, role)) {
                 cluster.roles.insert(me, role(TxnConfig { limit: 100, peer_limit: 100, bundles: 4, ..config(me) }));
-                cluster.queue_input(me, &format!("serve ballot=5 counter={counter}"));
+                cluster.queue_input(me, "serve ballot=5");
             }
         }
         cluster.run(1);

@@ -59,7 +59,7 @@ fn endless_read(role: &mut Coordinator, id: u64, by: &Grant) -> Begin {
 /// What the replica reports when it begins a read and votes for it with a value of 256 KiB.
 fn large_vote(Begin { txn, attempt, .. }: Begin) -> Input {
     let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
-    let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, at: Moment::default(), values };
+    let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at: Moment::default(), values };
     events(vec![TxnOutput::Begun { txn, attempt }, voted])
 }
 

@@ -34,11 +34,13 @@ struct Driver<'a> {
     backoff: Backoff,
     /// Held while the call has the record of a conflict in memory.
     conflict_permit: Option<SemaphorePermit<'a>>,
+    /// The account or key for which the last transaction has waited in vain.
+    waited_for: Option<String>,
 }
 
 impl<'a> Driver<'a> {
     fn new(books: &'a Books, until: CallDeadline) -> Driver<'a> {
-        Driver { books, until, backoff: Backoff::for_moves(), conflict_permit: None }
+        Driver { books, until, backoff: Backoff::for_moves(), conflict_permit: None, waited_for: None }
     }
 
     async fn answer(&mut self, question: DriverRequest<'_>) -> Result<DriverResponse, Error> {
@@ -63,7 +65,9 @@ impl<'a> Driver<'a> {
                 } else {
                     recording.end_transaction(&done);
                 }
-                let TransactionAnswer { status, replayed, decision, .. } = done;
+                let TransactionAnswer { status, replayed, decision, waited_for, .. } = done;
+                let awaited = waited_for.and_then(|index| transaction.subjects().nth(index as usize));
+                self.waited_for = awaited.map(|subject| subject.to_string());
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
                 }
@@ -214,7 +218,10 @@ impl Books {
                 }
             };
             if let Some(result) = ended {
-                return result;
+                return match (result, driver.waited_for.take()) {
+                    (Err(Error::Unknown(Status::Unknown)), Some(subject)) => Err(Error::Contended(subject)),
+                    (result, _) => result,
+                };
             }
         }
     }

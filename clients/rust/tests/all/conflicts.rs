@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use drachma_client::books::{Books, Code, Leg, Payment};
+use drachma_client::books::{Books, Code, Error, Leg, Payment};
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
@@ -27,7 +27,8 @@ fn reply_with_conflict(received: ReceivedRequest) -> Reply {
         let items = (0..received.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
     };
-    let transaction = TransactionDone { result: CONFLICT, replayed: false, replies: None, decision: None };
+    let transaction =
+        TransactionDone { result: CONFLICT, replayed: false, replies: None, decision: None, waited_for: None };
     Reply::Answer(match &received.request.call {
         Call::Lookup(call) => {
             let outcome = match call.txn.id.0 {
@@ -207,4 +208,26 @@ async fn a_retry_that_a_full_group_refuses_gets_its_receipt_over_a_slow_network(
     let payment = Payment::of([Leg::parse("1", "1", "2", "5").unwrap()]);
     let receipt = books.pay(&"order-1".parse().unwrap(), &payment, Some(Duration::from_secs(20))).await.unwrap();
     assert!(receipt.replayed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_payment_that_waits_until_its_deadline_says_what_it_waited_for() {
+    let busy_payee = |received: ReceivedRequest| {
+        let Call::Query(query) = &received.request.call else {
+            let is_payee = |subject| subject == model::Subject::Account(AccountId(2));
+            let waited_for = received.transactions()[0].subjects().position(is_payee).map(|index| index as u32);
+            return received.reply_to_all(&TransactionDone { waited_for, ..TransferResult::Retry.into() });
+        };
+        let reply = match query.operations[..] {
+            [Operation::Record(_)] => model::Reply::Record(RecordReply::Absent),
+            _ => model::Reply::Done(Nothing {}),
+        };
+        let found = Some(vec![VersionedReply { reply, version: Default::default() }]);
+        Reply::Answer(Response::Queried(QueryDone { slot: Default::default(), found }))
+    };
+    let fake = FakeCluster::start(&[&[1]], &[], busy_payee).await;
+    let books = Books::new(fake.client().await);
+    let payment = Payment::of([Leg::parse("1", "1", "2", "5").unwrap()]);
+    let result = books.pay(&"order-1".parse().unwrap(), &payment, Some(Duration::from_secs(2))).await;
+    assert_eq!(result, Err(Error::Contended("account 2".to_owned())));
 }

@@ -253,6 +253,7 @@ async fn a_chain_does_not_wait_for_the_rest_of_its_batch() {
                 replayed: false,
                 replies: Some(Vec::new()),
                 decision: None,
+                waited_for: None,
             })
         }
         _ => Reply::Silence,

@@ -37,7 +37,7 @@ fn transaction_of(operations: Vec<Operation>) -> Transaction {
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn transaction_reply(received: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
-    received.reply_to_all(&TransactionDone { result, replayed: false, replies, decision: None })
+    received.reply_to_all(&TransactionDone { result, replayed: false, replies, decision: None, waited_for: None })
 }
 
 fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
@@ -153,7 +153,7 @@ async fn concurrent_transactions_are_batched_and_each_caller_gets_its_own_reply(
             let replies = Some(vec![Yielded::Number(number(transaction))]);
             TransactionItem {
                 index,
-                done: TransactionDone { result: COMMITTED, replayed: false, replies, decision: None },
+                done: TransactionDone { result: COMMITTED, replayed: false, replies, decision: None, waited_for: None },
             }
         };
         let items = (0..).zip(&received.transactions()).map(item).collect();

@@ -2,7 +2,7 @@
 //! of both kinds, cancels, swaps, scans, pending transfers and their ends, chains, closed and reopened accounts, and
 //! balance histories.
 
-use drachma_protocol::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, TransferId, TxnId};
 use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Decide, EntryContent, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
@@ -446,8 +446,8 @@ impl RandomHistory {
             (action, 1)
         };
         self.tried.push((action.clone(), number));
-        let counter = self.fixture.ledger.view().age_counter() + self.rng.below(4);
-        begin_or_prepare(&self.map, action, number, counter, Span(self.rng.below(1_000_000)))
+        let is_ordered = self.rng.below(4) > 0;
+        begin_or_prepare(&self.map, action, number, is_ordered, Span(self.rng.below(1_000_000)))
     }
 
     /// The expiry of a pending transfer, reported by this group or by the other one.
@@ -537,16 +537,15 @@ fn reply_to(operation: &Operation) -> Reply {
 }
 
 /// Begins a transaction that this group coordinates, or prepares one of the other group.
-fn begin_or_prepare(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: Span) -> Command {
+fn begin_or_prepare(map: &ShardMap, action: Action, number: u64, is_ordered: bool, deadline: Span) -> Command {
     let txn = action.txn(map);
     let attempt = attempt_of(map, &action, number);
-    let age = Age { counter, id: txn.id };
     let participants = action.participants(map);
     if owner(map, &action) == Some(G1) {
         Command::Begin(Begin {
             txn,
             attempt,
-            age,
+            is_ordered,
             participants,
             action: action.into(),
             deadline,
@@ -556,7 +555,7 @@ fn begin_or_prepare(map: &ShardMap, action: Action, number: u64, counter: u64, d
         Command::Prepare(Prepare {
             txn,
             attempt,
-            age,
+            is_ordered,
             participants,
             action: action.into(),
             deadline,
@@ -569,7 +568,7 @@ fn begin_or_prepare(map: &ShardMap, action: Action, number: u64, counter: u64, d
 pub(super) fn begin_cross_group(id: u128, operations: Vec<Operation>) -> Command {
     let map = genesis(G1, LedgerLimits::default()).map;
     let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
-    begin_or_prepare(&map, transaction.into(), 1, 1, LONG)
+    begin_or_prepare(&map, transaction.into(), 1, true, LONG)
 }
 
 /// A write to a key of the other group.

@@ -18,9 +18,9 @@ fn prepare_of(number: u64, bytes: usize) -> Prepare {
     let (txn, attempt) = key(number);
     let put = Operation::Put(Put { key: Key::new("k").unwrap(), value: Value::new(vec![0; bytes]).unwrap() });
     let action = Action::from(Transaction::new(txn.id, Vec::new(), vec![put])).into();
-    let age = Age { counter: number + 7, id: txn.id };
+    let is_ordered = number % 2 == 1;
     let participants = Default::default();
-    Prepare { txn, attempt, age, participants, action, deadline: Span(number), by: Grant::UNRESTRICTED }
+    Prepare { txn, attempt, is_ordered, participants, action, deadline: Span(number), by: Grant::UNRESTRICTED }
 }
 
 fn prepare(number: u64) -> Command {
@@ -60,8 +60,8 @@ fn steps_come_out_as_they_went_in_with_their_users() {
     let at_target = [commit(1), of_user(2, 1), prepare(3), commit(4), of_user(5, 2), of_user(6, 1)];
     assert_eq!(sizes(&at_target, TARGET), [6]);
     let at_home = at_target.map(|step| match step {
-        Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }) => {
-            Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
+        Command::Prepare(Prepare { txn, attempt, is_ordered, participants, action, deadline, by }) => {
+            Command::Begin(Begin { txn, attempt, is_ordered, participants, action, deadline, by })
         }
         Command::Resolve(Resolve { txn, attempt, verdict, at, .. }) => {
             Command::Decide(Decide { txn, attempt, verdict, at, replies: Vec::new() })
@@ -79,7 +79,6 @@ fn a_command_that_cannot_be_batched_keeps_its_position() {
     let others = [
         Command::Advance(Timestamp(1)),
         Command::Prepare(Prepare { attempt: foreign, ..prepare_of(9, 1) }),
-        Command::Prepare(Prepare { age: Age { counter: 1, id: TransferId(8) }, ..prepare_of(9, 1) }),
         Command::Resolve(Resolve { verdict: Verdict::Abort, ..resolve_of(9) }),
         Command::Resolve(Resolve { values, ..resolve_of(9) }),
     ];
@@ -131,7 +130,7 @@ fn the_steps_of_a_malformed_batch_end_at_its_first_fault() {
 
 fn vote(number: u64, vote: VoteKind, at: Moment) -> Vote {
     let (txn, attempt) = key(number);
-    Vote { txn, attempt, group: TARGET, vote, counter: 10 - number, at, values: Vec::new() }
+    Vote { txn, attempt, group: TARGET, vote, at, values: Vec::new() }
 }
 
 #[test]
@@ -142,7 +141,7 @@ fn votes_that_travel_together_have_their_latest_date_and_greatest_timestamp() {
         assert!(reply.push(&TxnMessage::Vote(vote(number, VoteKind::Yes, at))));
     }
     let at = Moment { date: Date(3), timestamp: moments[2].timestamp };
-    let expected = [0, 1, 2].map(|number| Vote { counter: 10, ..vote(number, VoteKind::Yes, at) });
+    let expected = [0, 1, 2].map(|number| vote(number, VoteKind::Yes, at));
     assert_eq!(reply.votes().collect::<Vec<_>>(), expected);
 }
 
@@ -151,7 +150,7 @@ fn refusals_and_votes_with_values_travel_alone_and_so_does_a_single_step() {
     let mut reply = StepBatchReply::default();
     let at = Moment::default();
     let values = vec![OperationReply { operation: 0, reply: Reply::Value(None) }];
-    assert!(!reply.push(&TxnMessage::Vote(vote(1, VoteKind::Die, at))));
+    assert!(!reply.push(&TxnMessage::Vote(vote(1, VoteKind::Blocked, at))));
     assert!(!reply.push(&TxnMessage::Vote(Vote { values, ..vote(1, VoteKind::Yes, at) })));
     assert_eq!(reply.take(), None);
     let (txn, attempt) = key(1);

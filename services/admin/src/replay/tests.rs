@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
-use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, ShardGeneration, TransferId};
+use drachma_protocol::ids::{Ballot, GroupId, NodeId, ReplicaId, ShardGeneration, TransferId};
 use drachma_protocol::message::command::{Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put, UserRole};
@@ -113,13 +113,12 @@ fn each_group_reports_its_own_side_of_a_transaction() {
     let transfer = transfer(1, 5, 3005, 4);
     let txn = TxnId::from(&transfer);
     let participants = participants(transfer);
-    let age = Age { counter: 1, id: transfer.id };
     let deadline = Span::from_millis(2000);
     let mut coordinator = log(1);
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
-        age,
+        is_ordered: true,
         participants: participants.clone(),
         action: transfer.into(),
         deadline,
@@ -142,7 +141,7 @@ fn each_group_reports_its_own_side_of_a_transaction() {
     let prepare = Prepare {
         txn,
         attempt: ATTEMPT,
-        age,
+        is_ordered: true,
         participants,
         action: transfer.into(),
         deadline,
@@ -166,12 +165,18 @@ fn each_group_reports_its_own_side_of_a_transaction() {
 fn a_waiting_debit_commits_when_its_blocker_aborts() {
     let out = transfer(1, 5, 3005, 8);
     let txn = TxnId::from(&out);
-    let age = Age { counter: 1, id: out.id };
     let participants = participants(out);
     let deadline = Span::from_millis(2000);
     let mut replay = log(1);
-    let begin =
-        Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline, by: Grant::UNRESTRICTED };
+    let begin = Begin {
+        txn,
+        attempt: ATTEMPT,
+        is_ordered: true,
+        participants,
+        action: out.into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(record_lines(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
     assert_eq!(record_lines(&mut replay, vec![batch(&[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, at: Date(1).into(), replies: vec![] };
@@ -291,7 +296,6 @@ fn each_group_of_a_swap_reports_the_value_from_the_other() {
     let txn = swap.txn(&map);
     let participants = swap.participants(&map);
     let action = Action::from(swap);
-    let age = Age { counter: 1, id: TransferId(1) };
     let deadline = Span::from_millis(2000);
     let held = SwappedValues { left: Some(value("l")), right: Some(value("r")) };
 
@@ -300,7 +304,7 @@ fn each_group_of_a_swap_reports_the_value_from_the_other() {
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
-        age,
+        is_ordered: true,
         participants: participants.clone(),
         action: action.clone().into(),
         deadline,
@@ -314,8 +318,15 @@ fn each_group_of_a_swap_reports_the_value_from_the_other() {
 
     let mut participant = log(2);
     record_lines(&mut participant, vec![transaction_command(&transaction(9, vec![put(&right, "r")]))]);
-    let prepare =
-        Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline, by: Grant::UNRESTRICTED };
+    let prepare = Prepare {
+        txn,
+        attempt: ATTEMPT,
+        is_ordered: true,
+        participants,
+        action: action.into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(record_lines(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
     let values = vec![OperationReply { operation: 0, reply: Reply::Swapped(SwappedValues { right: None, ..held }) }];
     let resolve = Resolve { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), values };
@@ -332,12 +343,11 @@ fn a_waiting_transaction_is_reported_after_its_blocker() {
     let map = Settings::by_range().genesis(GroupId(1)).map;
     let txn = across_groups.txn(&map);
     let participants = across_groups.participants(&map);
-    let age = Age { counter: 1, id: TransferId(1) };
     let deadline = Span::from_millis(2000);
     let begin = Begin {
         txn,
         attempt: ATTEMPT,
-        age,
+        is_ordered: true,
         participants,
         action: Action::from(across_groups).into(),
         deadline,
@@ -435,15 +445,30 @@ fn the_steps_of_a_bundle_are_reported_one_by_one_with_their_users() {
         for (id, user) in [(1, "ann"), (2, "ben")] {
             let transfer = transfer(id, id, 3000 + id, 4);
             let txn = TxnId::from(&transfer);
-            let age = Age { counter: 1, id: transfer.id };
             let participants = participants(transfer);
             let action = transfer.into();
             let by = Grant::new(user.parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
             if group == 1 {
-                prepares.push(Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by }));
+                prepares.push(Command::Begin(Begin {
+                    txn,
+                    attempt,
+                    is_ordered: true,
+                    participants,
+                    action,
+                    deadline,
+                    by,
+                }));
                 commits.push(Command::Decide(Decide { txn, attempt, verdict, at, replies: Vec::new() }));
             } else {
-                prepares.push(Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by }));
+                prepares.push(Command::Prepare(Prepare {
+                    txn,
+                    attempt,
+                    is_ordered: true,
+                    participants,
+                    action,
+                    deadline,
+                    by,
+                }));
                 commits.push(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
             }
         }

@@ -24,7 +24,7 @@ const DEFINITION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The oldest transactions in doubt, as `GET /v1/cluster` has them. It needs the permission `operate`, but no quorum.
 pub async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
-    let InDoubtSurvey { mut transactions, omitted, silent } = InDoubtSurvey::take(admin, health).await;
+    let InDoubtSurvey { mut transactions, omitted, silent, .. } = InDoubtSurvey::take(admin, health).await;
     let total = omitted.saturating_add(transactions.len() as u64);
     transactions.truncate(MAX_LISTED);
     let lines = |txn: &InDoubt, ledgers: &_| {

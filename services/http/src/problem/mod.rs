@@ -233,6 +233,9 @@ impl From<Error> for Problem {
                 problem
             }
             Error::Refused(refusal) => Problem::refused(refusal),
+            Error::Contended(subject) => {
+                kinds::UNAVAILABLE.because(format!("other transactions kept {subject} busy until the deadline"))
+            }
             Error::Unknown(Status::Unavailable) => kinds::UNAVAILABLE.because("a group has no quorum"),
             Error::Unknown(_) => {
                 kinds::UNAVAILABLE.because("the cluster gave no final answer; `drachma cluster health` may show why")

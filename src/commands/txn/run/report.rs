@@ -53,7 +53,7 @@ impl Report {
             Err(Error::Rejected(_)) => &mut self.totals.rejected,
             Err(Error::Refused(_)) => &mut self.totals.refused,
             Err(Error::Conflict(_)) => &mut self.totals.conflicts,
-            Err(Error::Unknown(_)) => &mut self.totals.unknown,
+            Err(Error::Unknown(_) | Error::Contended(_)) => &mut self.totals.unknown,
         };
         *total += 1;
         self.answered += 1;
@@ -123,7 +123,7 @@ fn describe_result(result: &Result<Receipt, Error>) -> String {
         Err(Error::Rejected(receipt)) => receipt,
         Err(error @ Error::Refused(_)) => return format!("refused: {error}"),
         Err(error @ Error::Conflict(_)) => return format!("conflict: {error}"),
-        Err(Error::Unknown(_)) => return "unknown".to_owned(),
+        Err(Error::Unknown(_) | Error::Contended(_)) => return "unknown".to_owned(),
     };
     let mut text = match receipt.outcome {
         Decided::Committed => "committed".to_owned(),

@@ -5,7 +5,7 @@ use drachma_ledger::output::{ApplyOutput, CommandResult, TxnOutput};
 use drachma_ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::format::NEXT;
 use drachma_protocol::ids::{
-    Age, Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, TxnId,
+    Attempt, Ballot, ClusterId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, TxnId,
 };
 use drachma_protocol::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, Forget, LeaderStart,
@@ -182,7 +182,6 @@ impl Cluster {
         let home = self.home(txn);
         let deadline = DEADLINE;
         let attempt = Attempt { generation: ShardGeneration(1), home, ballot: BALLOT, number };
-        let age = Age { counter: number, id: txn.id };
         let mut verdict = Verdict::Commit;
         let mut at = Moment::default();
         for group in [home].into_iter().chain(participants.others()) {
@@ -190,9 +189,9 @@ impl Cluster {
             let action = action.clone().into();
             let by = Grant::UNRESTRICTED;
             let command = if group == home {
-                Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
+                Command::Begin(Begin { txn, attempt, is_ordered: true, participants, action, deadline, by })
             } else {
-                Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline, by })
+                Command::Prepare(Prepare { txn, attempt, is_ordered: true, participants, action, deadline, by })
             };
             let outputs = self.run(group, command);
             match outputs.last() {

@@ -9,6 +9,7 @@
 //! - `backups`: what the stream's follower has stored;
 //! - `books`: reports, lists and events;
 //! - `controls`: floors, freezes and closings;
+//! - `waits`: deadlocks, and the number of attempts;
 //! - [`recovery`]: what is left after a disaster.
 //!
 //! The rules are in `docs/internals/change-stream.md`.
@@ -19,6 +20,7 @@ mod controls;
 pub mod recovery;
 pub mod replay;
 pub mod restored;
+pub(crate) mod waits;
 mod windows;
 
 use std::collections::BTreeMap;
@@ -27,12 +29,14 @@ use drachma_ledger::Ledger;
 use drachma_ledger::output::{ApplyOutput, TxnOutput};
 use drachma_protocol::ids::{AccountId, Attempt, GroupId, MoveId, ShardId, Slot, TxnId};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{EntryContent, Verdict as Ending};
+use drachma_protocol::message::command::{Command, EntryContent, Verdict as Ending};
 use drachma_protocol::message::cut::{CutAnswer, CutRequest};
 use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor, MoveOutput};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
 use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::model::{Account, Change, ChangeContent, Key, Posting, Sides, UserName, Value};
+use drachma_protocol::model::{
+    Account, Action, Change, ChangeContent, Condition, Key, Posting, Sides, UserName, Value,
+};
 use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::to_vec;
 
@@ -62,6 +66,11 @@ pub struct Cut {
     complete: BTreeMap<AccountId, Date>,
     /// The latest closing of each ledger that any group has recorded.
     closed: BTreeMap<u32, Date>,
+    /// The conditions of each undecided attempt.
+    begun: BTreeMap<(TxnId, Attempt), Vec<Condition>>,
+    /// The conditions of the transactions that have committed across groups.
+    conditions: replay::Conditions,
+    waits: waits::Waits,
     /// Only in a run with disasters.
     recoveries: Option<Recoveries>,
 }
@@ -217,6 +226,26 @@ impl Cut {
         Ok(())
     }
 
+    /// Keeps the conditions of an attempt from its `Begin` until the replay, if it commits.
+    fn note_conditions(&mut self, chosen: &ChosenEntry<'_>, outputs: &[ApplyOutput]) {
+        for step in chosen.steps() {
+            if let Command::Begin(begin) = step
+                && let Some(whole) = begin.action.decode().as_ref().and_then(Action::transaction)
+                && !whole.conditions.is_empty()
+            {
+                self.begun.insert((begin.txn, begin.attempt), whole.conditions.clone());
+            }
+        }
+        for output in outputs {
+            if let ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, at, .. }) = *output
+                && let Some(conditions) = self.begun.remove(&(txn, attempt))
+                && verdict == Ending::Commit
+            {
+                self.conditions.insert((at.timestamp, txn), conditions);
+            }
+        }
+    }
+
     fn apply_and_check(&mut self, ledger: &mut Ledger, chosen: &ChosenEntry<'_>) -> Verdict {
         let watermark = ledger.timeline().watermark();
         let epoch = ledger.view().map().epoch;
@@ -236,6 +265,8 @@ impl Cut {
             }
             self.order.add(change)?;
         }
+        self.note_conditions(chosen, &outputs);
+        self.waits.on_entry(chosen.group, ledger, &outputs)?;
         outputs.iter().try_for_each(|output| self.check_commit(output))?;
         outputs.iter().try_for_each(|output| self.check_move(output, watermark, ledger.timeline().next()))?;
         if ledger.view().map().epoch == epoch {
@@ -273,6 +304,9 @@ impl Checker for Cut {
     }
 
     fn on_request_copy(&mut self, _client: u32, correlation: u64, request: &Request) -> Verdict {
+        if let (Call::Command(command), Some(shape)) = (&request.call, &self.shape) {
+            self.waits.on_request_copy(command, &shape.map);
+        }
         if let Call::Cut(call) = &request.call {
             self.questions.insert(correlation, call.question.clone());
         }
@@ -318,7 +352,7 @@ impl Checker for Cut {
         }
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
         self.order.check_equal(&kept)?;
-        self.order.replay(self.opening.clone(), end)?.check_equal(&last)?;
+        self.order.replay(self.opening.clone(), &self.conditions, end)?.check_equal(&last)?;
         self.recoveries.iter().try_for_each(|recoveries| recoveries.check(end))?;
         let all = self.order.changes();
         books::check(&all, &self.opening, end.history)?;

@@ -40,6 +40,7 @@
 //!   unnoticed ([`cut`])
 //! - Reports, sorted accounts, lists of transactions and events equal a replay ([`cut`])
 //! - A recovery after a lost majority keeps its promises ([`cut::recovery`])
+//! - No cycle of waits forms, and a request is blocked at most once ([`cut`])
 //! - Dates are right, and the same in all groups ([`dates`])
 //! - Once faults are healed, everything completes ([`liveness`])
 //! - A group that has lost nothing never stops for lost writes ([`stops`])

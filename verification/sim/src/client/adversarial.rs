@@ -168,8 +168,8 @@ impl Client {
     }
 
     /// Sends many concurrent transfers into and out of an account whose credits are limited, by payers without
-    /// sufficient funds for all. The result of each depends on transactions in doubt on both sides, so they wait, die,
-    /// and are retried. Transfers from a closed account are rejected by their coordinator while they wait here.
+    /// sufficient funds for all. The result of each depends on transactions in doubt on both sides, so they wait, or are
+    /// blocked and retried. Transfers from a closed account are rejected by their coordinator while they wait here.
     fn contend_for_account(&mut self, now: u64, history: &mut History) -> bool {
         let specials = self.client_accounts.special.clone();
         let special = pick(&mut self.rng, &specials);

@@ -369,6 +369,7 @@ impl Client {
                 replayed: false,
                 replies: Some(vec![Reply::Done(Nothing {}); transaction.operations.len()]),
                 decision: None,
+                waited_for: None,
             });
             let done = batching::with_replies(across, &transaction, done);
             history.record_first_response((self.number, number as u64 * super::MAX_COPIES), txn, &done);

@@ -97,7 +97,8 @@ impl Client {
                 let own_hold = self.pick_hold();
                 self.end_pending(now, own_hold, history);
             }
-            68..82 => self.chain(now, history),
+            68..76 => self.chain(now, history),
+            76..82 => self.pay_within_bounds(now, history),
             82..90 => self.change_partner(now, history),
             _ => {
                 let account = self.switched_account();
@@ -129,6 +130,28 @@ impl Client {
         let mut conditions = vec![condition, Condition::AtLeast(is(other, 0))];
         if self.rng.chance(50) {
             conditions.reverse();
+        }
+        self.pending_transaction(now, None, conditions, vec![Operation::Transfer(transfer)], history);
+    }
+
+    /// A transfer with conditions on balances. These drift around zero, so some conditions hold in every order of the
+    /// transactions in doubt, some in none, and some must wait.
+    fn pay_within_bounds(&mut self, now: u64, history: &mut History) {
+        let transfer = self.pending_transfer(CHAINED);
+        let mut conditions = Vec::new();
+        for _ in 0..between(&mut self.rng, 1, 2) {
+            let other = self.pending_account();
+            let account = pick(&mut self.rng, &[transfer.debit, transfer.credit, other]);
+            let is_lower = self.rng.chance(50);
+            let negative = is_lower == self.rng.chance(80);
+            let balance = Balance { negative, magnitude: between(&mut self.rng, 1, 100).into() };
+            let compared = BalanceCondition { account, balance };
+            conditions.push(match (self.rng.chance(50), is_lower) {
+                (false, true) => Condition::AtLeast(compared),
+                (false, false) => Condition::AtMost(compared),
+                (true, true) => Condition::AvailableAtLeast(compared),
+                (true, false) => Condition::AvailableAtMost(compared),
+            });
         }
         self.pending_transaction(now, None, conditions, vec![Operation::Transfer(transfer)], history);
     }

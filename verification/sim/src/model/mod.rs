@@ -40,6 +40,8 @@ pub enum ModelName {
     Commit,
     /// Step batches among three groups.
     Bundles,
+    /// Transactions that lock the same accounts in two groups.
+    Waiting,
     /// The move of a shard between groups.
     Move,
     /// The exchange of members of a group.
@@ -47,8 +49,14 @@ pub enum ModelName {
 }
 
 impl ModelName {
-    pub const ALL: [ModelName; 5] =
-        [ModelName::Paxos, ModelName::Commit, ModelName::Bundles, ModelName::Move, ModelName::Members];
+    pub const ALL: [ModelName; 6] = [
+        ModelName::Paxos,
+        ModelName::Commit,
+        ModelName::Bundles,
+        ModelName::Waiting,
+        ModelName::Move,
+        ModelName::Members,
+    ];
 
     /// Its name on the command line.
     pub const fn as_str(self) -> &'static str {
@@ -56,6 +64,7 @@ impl ModelName {
             ModelName::Paxos => "paxos",
             ModelName::Commit => "commit",
             ModelName::Bundles => "bundles",
+            ModelName::Waiting => "waiting",
             ModelName::Move => "move",
             ModelName::Members => "members",
         }
@@ -71,7 +80,7 @@ impl ModelName {
             ModelName::Paxos | ModelName::Members => paxos::INVARIANTS,
             ModelName::Commit => commit::INVARIANTS,
             ModelName::Bundles => commit::bundles::INVARIANTS,
-            ModelName::Move => &[],
+            ModelName::Waiting | ModelName::Move => &[],
         }
     }
 }
@@ -128,7 +137,7 @@ pub struct Options {
     pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer or transaction. Not `paxos`.
     pub cancels: u8,
-    /// How often a client may repeat a request that has no final response. Only `commit` and `bundles`.
+    /// How often a client may repeat a request that has no final response. Only `commit`, `bundles` and `waiting`.
     pub retries: u8,
     /// Invariants to check in addition to the default ones.
     pub invariants: Vec<String>,
@@ -150,6 +159,7 @@ impl Options {
             ModelName::Paxos => (1, 1, 1, 0, 1),
             ModelName::Commit => (1, 1, 0, 1, 1),
             ModelName::Bundles => (0, 1, 0, 0, 3),
+            ModelName::Waiting => (1, 0, 0, 0, 2),
             ModelName::Move => (1, 1, 0, 0, 1),
             ModelName::Members => (0, 0, 0, 1, 0),
         };
@@ -171,7 +181,7 @@ impl Options {
             late_account: false,
             locked_account: false,
             cancels: u8::from(model == ModelName::Bundles),
-            retries: 1,
+            retries: u8::from(model != ModelName::Waiting),
             invariants: Vec::new(),
             depth: None,
             states: None,
@@ -226,7 +236,7 @@ pub fn check(model: ModelName, options: &Options, on_progress: &(dyn Fn(SearchPr
         ModelName::Paxos | ModelName::Members => {
             explore::explore(&|| paxos::PaxosModel::new(options), options, on_progress)
         }
-        ModelName::Commit | ModelName::Bundles | ModelName::Move => {
+        ModelName::Commit | ModelName::Bundles | ModelName::Waiting | ModelName::Move => {
             explore::explore(&|| commit::CommitModel::new(model, options), options, on_progress)
         }
     };
@@ -241,7 +251,7 @@ pub fn check(model: ModelName, options: &Options, on_progress: &(dyn Fn(SearchPr
 pub fn serve(model: ModelName, options: &Options, address: SocketAddr) {
     match model {
         ModelName::Paxos | ModelName::Members => explore::serve(paxos::PaxosModel::new(options), options, address),
-        ModelName::Commit | ModelName::Bundles | ModelName::Move => {
+        ModelName::Commit | ModelName::Bundles | ModelName::Waiting | ModelName::Move => {
             explore::serve(commit::CommitModel::new(model, options), options, address)
         }
     }

@@ -18,7 +18,7 @@ use drachma_ledger::scrub::ScrubStatus;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::health::Problem;
 use drachma_protocol::message::operator::{
-    ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
+    ActorStatus, ClocksStatus, Contended, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
 };
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
@@ -411,6 +411,13 @@ impl MetricsSnapshot {
             ("waiting_operations", "Operations waiting in the queues of accounts", |page| page.waiting as f64),
         ];
         self.by_group(writer, &ROWS, |view| view.in_doubt.as_ref())?;
+        let mut contended = Vec::new();
+        for (group, view) in &self.groups {
+            contended.extend(view.in_doubt.iter().flat_map(|page| contention_rows(*group, &page.contended)));
+        }
+        let help = "Operations waiting at each of a group's most contended accounts and keys";
+        let waiting: Metric<Contended> = ("contended_waiting_operations", help, |one| one.waiting as f64);
+        writer.table(&[waiting], ["group", "rank", "kind"], &contended)?;
         let help = "Age of the oldest transaction among the first 1,000 in doubt";
         let oldest: Metric<GroupView> = ("in_doubt_oldest_seconds", help, |view| seconds(oldest_in_doubt(view).0));
         self.by_group(writer, &[oldest], |view| view.in_doubt.as_ref().map(|_| view))
@@ -427,9 +434,30 @@ fn labels_of<'a>(actor: &'a ActorStatus, group: &'a str) -> Labels<'a> {
     group.into_iter().chain([("role", actor.role.as_str())]).collect()
 }
 
+/// Labels each account or key with its group, its rank and its kind. Reading the metrics takes no permission, so they
+/// must not reveal which one it is.
+fn contention_rows(group: GroupId, contended: &[Contended]) -> impl Iterator<Item = ([String; 3], &Contended)> {
+    contended.iter().enumerate().map(move |(index, one)| {
+        let kind = if one.subject.starts_with("account ") { "account" } else { "key" };
+        ([group.to_string(), (index + 1).to_string(), kind.to_owned()], one)
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::ids::AccountId;
+    use drachma_protocol::model::{Key, Subject};
+
     use super::*;
+
+    #[test]
+    fn contention_is_labelled_without_keys_and_ids() {
+        let key = Key::new("account 7").unwrap();
+        let subjects = [Subject::Key(&key), Subject::Account(AccountId(7))];
+        let contended = subjects.map(|subject| Contended { subject: subject.to_string(), waiting: 2 });
+        let labels: Vec<_> = contention_rows(GroupId(3), &contended).map(|(labels, _)| labels).collect();
+        assert_eq!(labels, [["g3", "1", "key"], ["g3", "2", "account"]]);
+    }
 
     #[test]
     fn only_the_gateway_has_no_group() {

@@ -1,16 +1,16 @@
 //! Replays the changes of all groups in the order of their timestamps.
 //!
-//! Every prefix must be a state that a single ledger could have had: whole transactions, and no broken rule. Reads and
-//! trial balances must have seen the prefix that their timestamps name, and the last prefix is the state of the
-//! cluster.
+//! Every prefix must be a state that a single ledger could have had: whole transactions, and no broken rule. Reads,
+//! conditions and trial balances must have seen the prefix that their timestamps name, and the last prefix is the state
+//! of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::cut::CodeTotals;
 use drachma_protocol::model::{
-    Account, Change, ChangeContent, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind, Reply, Sides,
-    Transition, Value,
+    Account, Change, ChangeContent, Condition, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind,
+    Reply, Sides, Subject, Transition, Value,
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 
@@ -21,6 +21,9 @@ use crate::history::{AuditRecord, History, TransactionRecord};
 /// The rows of all groups, by transaction. A row with both sides is kept as two, as it is after a move.
 #[derive(Default)]
 pub(super) struct SerialOrder(BTreeMap<(Timestamp, TxnId), (Date, Vec<ChangeContent>)>);
+
+/// The conditions of committed transactions.
+pub(super) type Conditions = BTreeMap<(Timestamp, TxnId), Vec<Condition>>;
 
 #[derive(Clone, Default)]
 pub(super) struct ReplayState {
@@ -125,7 +128,12 @@ impl SerialOrder {
     }
 
     /// Returns the state after all changes.
-    pub(super) fn replay(&self, mut state: ReplayState, end: &FinalState<'_>) -> Result<ReplayState, String> {
+    pub(super) fn replay(
+        &self,
+        mut state: ReplayState,
+        conditions: &Conditions,
+        end: &FinalState<'_>,
+    ) -> Result<ReplayState, String> {
         let history = end.history;
         let outcomes = self.outcomes()?;
         let mut audits: Vec<_> = history.audits.iter().collect();
@@ -142,7 +150,12 @@ impl SerialOrder {
                 state.check_trial_balance(audit, end)?;
             }
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
+            // The log names the content that has committed across groups. Within one, only the history does.
+            let requested = record.filter(|record| record.is_recorded() && commits(*txn, rows, *txn));
+            let requested = requested.map(|record| &record.transaction.conditions);
+            let required = conditions.get(&(*timestamp, *txn)).or(requested);
             check_whole(*timestamp, *txn, rows, &outcomes)
+                .and_then(|()| required.into_iter().flatten().try_for_each(|one| state.check_condition(one)))
                 .and_then(|()| record.map_or(Ok(()), |record| state.check_reads(*txn, record, rows)))
                 .and_then(|()| state.apply(rows, *date))
                 .and_then(|changed| histories.add(*txn, rows, &changed))
@@ -289,6 +302,19 @@ impl ReplayState {
         };
         *changed = sum.ok_or_else(|| format!("{id} cannot take {row:?}"))?;
         Ok(())
+    }
+
+    /// A condition of a committed transaction holds after the changes before it.
+    fn check_condition(&self, condition: &Condition) -> Verdict {
+        let account = condition.subject().and_then(Subject::account).and_then(|id| self.accounts.get(&id));
+        let holds = match condition {
+            Condition::Is(is) => self.keys.get(&is.key) == is.value.as_ref(),
+            Condition::IsNot(is) => self.keys.get(&is.key) != is.value.as_ref(),
+            // The checker of names has these.
+            Condition::Committed(_) | Condition::Never(_) => true,
+            _ => account.is_some_and(|account| condition.holds_for(account)),
+        };
+        if holds { Ok(()) } else { Err(format!("it has committed, but {condition:?} is false for {account:?}")) }
     }
 
     /// What a transaction has read, and not changed, is as the changes before it have left it.

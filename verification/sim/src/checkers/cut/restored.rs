@@ -10,7 +10,7 @@ use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{Change, ChangeContent, Flags, Key, Outcome, Reason, Sides, Value};
 use drachma_protocol::time::Timestamp;
 
-use super::replay::{ReplayState, SerialOrder};
+use super::replay::{Conditions, ReplayState, SerialOrder};
 use super::windows::order_of;
 use super::{accounts, books, check_fences, keys};
 use crate::checkers::{FinalState, Verdict, rows};
@@ -73,7 +73,9 @@ impl RestorePoint {
         let order = order_of(all)?;
         let groups = BTreeMap::new();
         books::check(&order.changes(), &opening, history)?;
-        order.replay(opening, &FinalState::new(shape, history, &groups, None))?.check_equal(&last)?;
+        order
+            .replay(opening, &Conditions::new(), &FinalState::new(shape, history, &groups, None))?
+            .check_equal(&last)?;
         let definitions = last.accounts.values().filter(|account| account.id == AccountId::of_ledger(account.ledger));
         let closed = definitions.map(|account| (account.ledger, account.controls.closed_before)).collect();
         ledgers.iter().try_for_each(|(group, ledger)| check_fences(*group, ledger, &closed))?;

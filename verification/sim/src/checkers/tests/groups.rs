@@ -1,6 +1,6 @@
 //! Tests the checkers of the groups' postings and logs: conservation, balance rules, atomicity and ownership.
 
-use drachma_protocol::ids::{Age, Attempt, Ballot, ReplicaId, ShardGeneration};
+use drachma_protocol::ids::{Attempt, Ballot, ReplicaId, ShardGeneration};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::{Begin, Decide, Forget, Prepare, Resolve, Verdict as Ending};
 use drachma_protocol::message::paxos::Accept;
@@ -113,7 +113,7 @@ impl AttemptFixture {
         Command::Begin(Begin {
             txn: self.txn(),
             attempt: self.attempt,
-            age: Age::default(),
+            is_ordered: false,
             participants: self.participants(),
             action: self.transfer.into(),
             deadline: Span(1),
@@ -125,7 +125,7 @@ impl AttemptFixture {
         Command::Prepare(Prepare {
             txn: self.txn(),
             attempt: self.attempt,
-            age: Age::default(),
+            is_ordered: false,
             participants: self.participants(),
             action: self.transfer.into(),
             deadline: Span(1),

@@ -174,7 +174,6 @@ impl ModelLedger {
             ballot: self.ledger.view().leader(),
             time: self.ledger.time(),
             date: self.ledger.date(),
-            counter: self.ledger.view().age_counter(),
             map: self.ledger.view().map().clone(),
             coordinated: self.ledger.view().coordinated(),
             in_doubt: self.ledger.view().in_doubt(),
@@ -198,7 +197,8 @@ fn is_balanced(ledger: &Ledger, setup: Setup) -> bool {
         match operation {
             Operation::Transfer(transfer) => posted.push(transfer),
             Operation::Hold(hold) => pending.push(hold.transfer),
-            _ => unreachable!("the models only transfer and hold"),
+            Operation::Read(_) => {}
+            _ => unreachable!("the models only transfer, hold and read"),
         }
     }
     let all = AccountsCall { from: 0, limit: 100, changed: false, reserved: false };

@@ -7,13 +7,14 @@
 //! deposed leader may continue until it learns of its successor.
 //!
 //! The model `move` is the same with a shard that moves: see [`moves`]. The model `bundles` has a third group, and
-//! general transactions: see [`bundles`].
+//! general transactions: see [`bundles`]. In the model `waiting`, transactions conflict: see [`waiting`].
 
 pub(super) mod bundles;
 mod group;
 mod moves;
 mod node;
 mod show;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -101,6 +102,8 @@ struct Usage {
     batched: [bool; 3],
     /// An outcome has followed the response that had left it out.
     answered_late: bool,
+    /// A prepare or a decision has overtaken an earlier one of its transaction.
+    overtaken: bool,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -179,6 +182,7 @@ impl CommitModel {
             moves,
             across: options.across || !moves,
             general,
+            conflicts: name == ModelName::Waiting,
             timestamps: options.invariants.iter().any(|name| name == bundles::DECISIONS_FOLLOW_VOTES),
         };
         let group = |index: usize| Group {
@@ -649,6 +653,9 @@ impl Model for CommitModel {
         if self.setup.general {
             always.extend(bundles::always(self));
         }
+        if self.setup.conflicts {
+            always.extend(waiting::always());
+        }
         always.extend([
             Property::always("the roles' assertions hold", |_, state: &State| state.violation.is_none()),
             Property::always("without faults everything comes to rest", |model: &CommitModel, state: &State| {
@@ -735,10 +742,12 @@ impl CommitModel {
         let is_vote = |packet: &&Packet| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
         let votes = |state: &State| state.network.iter().filter(is_vote).count();
         let before = votes(state);
+        let overtakes = self.setup.conflicts && waiting::overtakes(state, &packet.message);
+        state.usage.overtaken |= overtakes;
         let asks = matches!(packet.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
         self.step_node(state, index, &NodeInput::Packet(packet));
         // Nothing was applied, so the vote existed before.
-        state.usage.vote_repeated |= !self.setup.general && asks && votes(state) > before;
+        state.usage.vote_repeated |= !self.setup.general && !self.setup.conflicts && asks && votes(state) > before;
     }
 }
 

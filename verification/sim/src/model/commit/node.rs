@@ -12,7 +12,7 @@ use drachma_actors::two_phase_commit::TxnConfig;
 use drachma_ledger::output::TxnOutput;
 use drachma_ledger::{Genesis, LedgerLimits};
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId,
 };
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -31,6 +31,7 @@ use drachma_protocol::wire::codec::to_vec;
 
 use super::Packet;
 use super::bundles::{PARTICIPANTS, transaction};
+use super::waiting;
 use crate::model::network::Envelope;
 use crate::model::shared::Hashed;
 
@@ -78,14 +79,12 @@ pub(super) fn closing(setup: Setup) -> [Command; 2] {
     let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
     let action = Action::from(Transaction::new(id, Vec::new(), operations));
     let attempt = Attempt { generation: ShardGeneration(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
-    // Only older transactions wait for it.
-    let age = Age { counter: if setup.general { 1000 } else { 0 }, id };
     let txn = action.txn(&map);
     let participants = action.participants(&map);
     let action = action.into();
     let by = Grant::UNRESTRICTED;
     [
-        Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline: DEADLINE, by }),
+        Command::Prepare(Prepare { txn, attempt, is_ordered: true, participants, action, deadline: DEADLINE, by }),
         Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() }),
     ]
 }
@@ -120,6 +119,8 @@ pub(super) struct Setup {
     pub(super) across: bool,
     /// Whether there are three groups, and general transactions instead of transfers.
     pub(super) general: bool,
+    /// Whether there are transactions that conflict instead of transfers.
+    pub(super) conflicts: bool,
     /// Whether changes get different timestamps.
     pub(super) timestamps: bool,
 }
@@ -133,6 +134,8 @@ impl Setup {
     pub(super) fn participants(self, number: usize) -> &'static [usize] {
         if self.general {
             PARTICIPANTS[number]
+        } else if self.conflicts {
+            waiting::PARTICIPANTS[number]
         } else if transfer(number as u8).debit.0 > 2 {
             &[1, 0]
         } else {
@@ -140,14 +143,19 @@ impl Setup {
         }
     }
 
+    /// The transaction with this number; `None` if the model has transfers.
+    fn transaction(self, number: u8) -> Option<Transaction> {
+        if self.conflicts { Some(waiting::transaction(number)) } else { self.general.then(|| transaction(number)) }
+    }
+
     /// The identity of a transfer or transaction.
     pub(super) fn txn(self, number: u8) -> TxnId {
-        if self.general { transaction(number).txn(&self.map()) } else { TxnId::from(&transfer(number)) }
+        self.transaction(number).map_or_else(|| TxnId::from(&transfer(number)), |whole| whole.txn(&self.map()))
     }
 
     /// The operations of a transfer or transaction.
     pub(super) fn operations(self, number: u8) -> Vec<Operation> {
-        if self.general { transaction(number).operations } else { vec![Operation::Transfer(transfer(number))] }
+        self.transaction(number).map_or_else(|| vec![Operation::Transfer(transfer(number))], |whole| whole.operations)
     }
 
     /// The numbers in the request that has this one: all transactions travel together, and each transfer alone.
@@ -157,6 +165,9 @@ impl Setup {
 
     /// The command of that request.
     fn command(self, number: u8) -> ClientCommand {
+        if self.conflicts {
+            return command(CommandKind::TransactionAcross, to_vec(&waiting::transaction(number)));
+        }
         if !self.general {
             return submit(CommandKind::TransfersAcross, number);
         }
@@ -394,6 +405,7 @@ fn answer(response: &Response, number: u8) -> Option<NodeEffect> {
     let index = u32::from(number);
     let answer = match response {
         Response::Transfers(done) => answer_of(&done.items),
+        Response::Transaction(done) => final_answer(done.result),
         Response::Transactions(done) => match done.items.iter().find(|item| item.index == index) {
             Some(item) if item.done.result == TransferResult::Waiting => return None,
             Some(item) => final_answer(item.done.result),

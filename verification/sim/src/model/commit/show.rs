@@ -42,6 +42,7 @@ impl Describe for CommitModel {
     fn sometimes(&self) -> Vec<Sometimes<CommitModel>> {
         match (self.setup.moves, self.setup.general) {
             (true, _) => super::moves::sometimes(&self.options),
+            _ if self.setup.conflicts => super::waiting::sometimes(&self.options),
             (_, true) => super::bundles::sometimes(&self.options),
             _ => super::sometimes(&self.options),
         }
