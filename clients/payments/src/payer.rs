@@ -24,6 +24,7 @@ use crate::plan::{self, PaymentPlan, PlanInputs};
 use crate::question::{DriverRequest, DriverResponse, UNKNOWN, required_record};
 use crate::request::{AccountRef, Bound, LedgerRef, LedgerUse, Payment};
 use crate::slots::{REVERSALS_LIMIT, SlotScan};
+use crate::sources::most_between;
 use crate::stored::VerifiedRecord;
 use crate::view::{Ledger, Ledgers, Receipt};
 
@@ -395,7 +396,13 @@ impl Attempt {
                 }
             }
             (Phase::Sources, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sources().len() => {
-                self.inputs.sources = found.into_iter().flatten().map(|account| (account.id, account)).collect();
+                let found = found.into_iter().flatten().map(|account| (account.id, account)).collect();
+                let most = most_between(&self.inputs.sources, &found);
+                self.inputs.sources = found;
+                if self.plan.is_short_of_funds(&self.inputs.sources) && !self.plan.is_short_of_funds(&most) {
+                    // The reads may have missed money on its way from one source to another.
+                    return Ok(Next::Wait(Phase::Sources));
+                }
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
                 self.send().unwrap_or_else(|refusal| Phase::ExistingRecord(Some(refusal)))

@@ -463,6 +463,13 @@ impl PaymentPlan {
         !self.draws.is_empty()
     }
 
+    /// Whether these accounts cannot pay an exact amount from several sources.
+    pub(crate) fn is_short_of_funds(&self, sources: &BTreeMap<AccountId, Account>) -> bool {
+        let mut steps = self.note.steps.clone();
+        let mut splitter = Splitter::new(sources, &self.creations);
+        self.draws.iter().all(|draw| splitter.split(draw, &mut steps).is_ok()) && splitter.is_short
+    }
+
     /// The inputs before anything is read.
     pub(crate) fn initial_inputs(&self) -> PlanInputs {
         let slots = self.slots.clone();

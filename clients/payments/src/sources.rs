@@ -5,6 +5,10 @@
 //!
 //! The balances may be out of date when the transaction arrives, so it carries *guards*: the weakest conditions under
 //! which the split is still right. If one fails, the engine records nothing, and the payer reads again.
+//!
+//! The sources are read one by one, and so are the groups' votes cast. Money that moves between two sources could be
+//! missed in both. So a payment is only left to be rejected for insufficient funds if its sources were short at one
+//! moment, which two reads can [prove](most_between).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -75,12 +79,14 @@ pub(crate) struct Splitter<'a> {
     accounts: &'a BTreeMap<AccountId, Account>,
     creations: &'a [NewAccount],
     pub(crate) guards: Vec<Condition>,
+    /// Whether the last source of an exact amount cannot pay the rest.
+    pub(crate) is_short: bool,
     pub(crate) rejection: Option<ClientRejection>,
 }
 
 impl<'a> Splitter<'a> {
     pub(crate) fn new(accounts: &'a BTreeMap<AccountId, Account>, creations: &'a [NewAccount]) -> Splitter<'a> {
-        Splitter { accounts, creations, guards: Vec::new(), rejection: None }
+        Splitter { accounts, creations, guards: Vec::new(), is_short: false, rejection: None }
     }
 
     /// Splits one draw. It gets what the other steps leave, and those of later draws are still zero.
@@ -90,7 +96,8 @@ impl<'a> Splitter<'a> {
             let pays_rest = matches!(draw.demand, Demand::Exactly(_)) && index + 1 == draw.steps.end;
             let source = self.source(draw, index, &steps[index], pays_rest)?;
             let amount = match source {
-                _ if pays_rest => rest.unwrap_or(0),
+                Some(account) if pays_rest => self.take_rest(&account, steps, rest.unwrap_or(0)),
+                None if pays_rest => rest.unwrap_or(0),
                 Some(account) => self.take(draw, &account, steps, rest),
                 None => 0,
             };
@@ -141,11 +148,7 @@ impl<'a> Splitter<'a> {
 
     /// What an account gives towards the `rest` of a draw's limit.
     fn take(&mut self, draw: &Draw, account: &Account, steps: &[NoteStep], rest: Option<u128>) -> u128 {
-        // Captures and releases do not count, because their amounts are held already.
-        let uses_funds = |step: &&NoteStep| {
-            step.from.id == account.id && !matches!(step.effect, Effect::Captured | Effect::Released)
-        };
-        let used = steps.iter().filter(uses_funds).fold(0u128, |sum, step| sum.saturating_add(step.amount));
+        let used = used_by(steps, account);
         let held = planted!(Bug::SweepIgnoresHolds => 0, else account.debits_pending);
         let available = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(held);
         let amount = available.saturating_sub(used).min(rest.unwrap_or(u128::MAX));
@@ -165,12 +168,44 @@ impl<'a> Splitter<'a> {
         amount
     }
 
-    fn guard(&mut self, bound: fn(BalanceCondition) -> Condition, account: &Account, balance: Balance) {
-        // Conditions see the state before the payment, in which an account that it creates does not exist.
-        if self.accounts.contains_key(&account.id) {
-            self.guards.push(bound(BalanceCondition { account: account.id, balance }));
+    /// Takes the `rest` of an exact amount from its last source. The account's rule decides whether it can pay, but
+    /// only while it has no less than was read: otherwise the money may have gone to an earlier source.
+    fn take_rest(&mut self, account: &Account, steps: &[NoteStep], rest: u128) -> u128 {
+        if rest > 0 && has_floor(account) {
+            let needed = Balance::of(used_by(steps, account).saturating_add(rest), account.controls.overdraft_limit);
+            let is_enough = account.available().is_at_least(needed);
+            self.is_short |= !is_enough;
+            self.guard(Condition::AvailableAtLeast, account, if is_enough { needed } else { account.available() });
         }
+        rest
     }
+
+    fn guard(&mut self, bound: fn(BalanceCondition) -> Condition, account: &Account, balance: Balance) {
+        self.guards.push(bound(BalanceCondition { account: account.id, balance }));
+    }
+}
+
+/// What the steps take from an account so far. Captures and releases do not count, because their amounts are held
+/// already.
+fn used_by(steps: &[NoteStep], account: &Account) -> u128 {
+    let uses_funds =
+        |step: &&NoteStep| step.from.id == account.id && !matches!(step.effect, Effect::Captured | Effect::Released);
+    steps.iter().filter(uses_funds).fold(0, |sum, step| sum.saturating_add(step.amount))
+}
+
+/// The accounts with the most that each had at any moment between two reads, because posted totals only grow. Only an
+/// amount that was released and held again in between is missed. An account that was not read `earlier` was empty once.
+pub(crate) fn most_between(
+    earlier: &BTreeMap<AccountId, Account>,
+    later: &BTreeMap<AccountId, Account>,
+) -> BTreeMap<AccountId, Account> {
+    let mut most = later.clone();
+    for account in most.values_mut() {
+        let before = earlier.get(&account.id).copied().unwrap_or_default();
+        account.debits_posted = before.debits_posted;
+        account.debits_pending = account.debits_pending.min(before.debits_pending);
+    }
+    most
 }
 
 fn has_floor(account: &Account) -> bool {

@@ -3,6 +3,8 @@
 //! A client that computes amounts from balances sends what it has read as *guards*. They are checked and reserved like
 //! any other condition. But if one fails, the amounts are stale, and so is every reason to reject them. The rejection
 //! then becomes a conflict, which is not recorded, so the client can read again under the same name.
+//!
+//! Unlike other conditions, a guard may be on an account that its transaction creates, and sees that as empty.
 
 use drachma_protocol::model::{Condition, Reason, Rejection, Subject, Transaction};
 use drachma_protocol::planted::planted;

@@ -157,8 +157,11 @@ impl<'a> LockSetBuilder<'a> {
         // Creations come first, because operations may use the new accounts. Conditions lock or bound what they read,
         // so that they still hold at the commit.
         transaction.creations().try_for_each(|new| needs.creation(new))?;
+        let first_guard = transaction.conditions.len() - transaction.guards().len();
         for (index, condition) in (0..).zip(&transaction.conditions) {
             match condition.subject() {
+                Some(Subject::Account(account))
+                    if index as usize >= first_guard && needs.holds_for_created(condition, account) => {}
                 Some(Subject::Account(account)) => needs.condition(condition, account).map_err(|error| {
                     error.map(|rejection| Rejection { blame: Some(RejectionCause::Condition(index)), ..rejection })
                 })?,
@@ -293,6 +296,11 @@ impl<'a> LockSetBuilder<'a> {
             self.effect(place).read = true;
         }
         Ok(())
+    }
+
+    /// Whether a guard holds because the transaction creates its account, which is locked and empty until then.
+    fn holds_for_created(&self, guard: &Condition, account: AccountId) -> bool {
+        self.created.get(&account).is_some_and(|(new, _)| guard.holds_for(&(*new).into()))
     }
 
     /// Adds a condition on an account.

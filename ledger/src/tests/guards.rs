@@ -75,6 +75,17 @@ fn nothing_is_rejected_while_money_is_on_its_way_to_an_emptied_source() {
 }
 
 #[test]
+fn a_guard_sees_an_account_that_its_transaction_creates_as_empty() {
+    let mut fixture = LedgerFixture::new(G1);
+    let create = || Operation::Create(NewAccount::new(AccountId(101), 1));
+    let unmet = guarded(0, &[floor(101, 1)], &[create()]);
+    assert_eq!(run(&mut fixture, &unmet).result, rejected(Reason::NoSuchAccount));
+    let skipping = |number| guarded(number, &[ceiling(101, 0)], &[create(), pay(1, 101, 1)]);
+    assert_eq!(run(&mut fixture, &skipping(1)).result, COMMITTED);
+    assert_eq!(run(&mut fixture, &skipping(2)).result, rejected(Reason::IdConflict), "another has filled it");
+}
+
+#[test]
 fn a_guard_reveals_no_balance_of_another_ledger() {
     let mut fixture = LedgerFixture::new(G1);
     let secret: AccountName = "secret".parse().unwrap();

@@ -47,12 +47,20 @@ fn each_source_gives_what_it_has_in_turn() {
 #[test]
 fn the_guards_hold_exactly_if_the_split_is_still_right() {
     let all = || (0..125).map(|number| [number / 25, number / 5 % 5, number % 5]);
-    for text in ["promo+gift+cash a 0.03", "promo+gift+cash a ..0.06", "promo+cash a 0.02, gift+promo+cash b ..0.03"] {
+    for (text, exact_step) in [
+        ("promo+gift+cash a 0.03", Some(2)),
+        ("promo+gift+cash a ..0.06", None),
+        ("promo+cash a 0.02, gift+promo+cash b ..0.03", Some(1)),
+    ] {
         let splits: Vec<_> = all().map(|cents| split(&pay(text), cents)).collect();
         let amounts: Vec<_> = splits.iter().map(amounts_of).collect();
         for (read, transaction) in splits.iter().enumerate() {
             for (now, cents) in all().enumerate() {
-                assert_eq!(guards_hold(transaction, cents), amounts[read] == amounts[now], "{text}: {read}, {now}");
+                // The last source of an exact amount must also have enough, or no less than was read.
+                let cash = all().nth(read).unwrap()[2];
+                let is_covered = cents[2] >= cash.min(exact_step.map_or(0, |step| amounts[read][step]));
+                let is_right = amounts[read] == amounts[now] && is_covered;
+                assert_eq!(guards_hold(transaction, cents), is_right, "{text}: {read}, {now}");
             }
         }
     }
@@ -217,10 +225,38 @@ fn a_bad_source_is_refused_even_if_it_would_give_nothing() {
 }
 
 #[test]
-fn a_source_that_the_payment_creates_has_no_guard() {
-    let payment = Payment { create: vec![Create::new(parse("EUR"), parse("new"))], ..pay("new+cash shop 1.00") };
-    let transaction = split(&payment, [0, 0, 1000]);
-    assert!(amounts_of(&transaction) == [0, 100] && transaction.conditions.is_empty());
+fn a_source_that_the_payment_creates_must_still_be_empty() {
+    let payment = Payment { create: vec![Create::new(parse("EUR"), parse("gift"))], ..pay("gift+cash shop 1.00") };
+    let cash = by_id([account("cash", Rule::NoOverdraft, 1000, 0)]);
+    let transaction = sent(&plan("p", &payment, None), |inputs| inputs.sources = cash);
+    assert_eq!(amounts_of(&transaction), [0, 100]);
+    assert!(guards_hold(&transaction, [0, 0, 1000]) && !guards_hold(&transaction, [0, 1, 1000]));
+}
+
+#[test]
+fn money_that_moves_between_the_sources_leaves_no_rejection() {
+    // Each source as its credits and debits.
+    let read = |promo: [u128; 2], cash: [u128; 2]| {
+        let source = |name, [credits, debits_posted]: [u128; 2]| {
+            account(name, Rule::NoOverdraft, credits, 0).map(|account| model::Account { debits_posted, ..account })
+        };
+        DriverResponse::Accounts(vec![source("promo", promo), source("cash", cash)])
+    };
+    let reading = |reads: &[DriverResponse]| {
+        payer("p", pay("promo+cash shop 5.00"), [euros()].into_iter().chain(reads.iter().cloned()))
+    };
+    let reads_again = |reads: &[DriverResponse]| matches!(reading(reads).question(), DriverRequest::Accounts(_));
+
+    // The 5.00 go from cash to promo between its two reads, and do so again during the next two.
+    let missed = read([0, 0], [500, 500]);
+    assert!(reads_again(std::slice::from_ref(&missed)));
+    assert!(reads_again(&[missed.clone(), read([500, 500], [1000, 1000])]));
+    assert_eq!(amounts_of(&sending(&reading(&[missed.clone(), read([500, 0], [500, 500])]))), [500, 0]);
+    // If they were seen and then leave, a guard fails.
+    assert!(!guards_hold(&sending(&reading(&[read([0, 0], [500, 0])])), [0, 0, 0]));
+    // Sources that really are short get their rejection, also with a small income.
+    assert!(!reads_again(&[missed, read([0, 0], [510, 500])]));
+    assert!(!reads_again(&[read([100, 0], [100, 0])]));
 }
 
 #[test]

@@ -312,7 +312,8 @@ impl ReplayState {
             Condition::IsNot(is) => self.keys.get(&is.key) != is.value.as_ref(),
             // The checker of names has these.
             Condition::Committed(_) | Condition::Never(_) => true,
-            _ => account.is_some_and(|account| condition.holds_for(account)),
+            // For a guard, an account that the transaction creates is empty.
+            _ => condition.holds_for(&account.copied().unwrap_or_default()),
         };
         if holds { Ok(()) } else { Err(format!("it has committed, but {condition:?} is false for {account:?}")) }
     }
