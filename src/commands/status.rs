@@ -11,7 +11,7 @@ use drachma_admin::replicas::{Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::{MemberState, Role, node};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{Contended, LeaderPhase, NodeStatus};
-use drachma_protocol::model::Members;
+use drachma_protocol::model::{Label, Members};
 use drachma_protocol::time::Span;
 
 use crate::cli::background::moves;
@@ -26,6 +26,9 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub actors: bool,
 }
+
+/// How long to wait for the names of contended accounts, whose group may be down.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
 const REPLICA_COLUMNS: [&str; 11] = [
     "group",
@@ -76,7 +79,8 @@ async fn show_replicas(context: &Context) -> Outcome {
     let (health, moves, nodes, overview) =
         tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), PlacementOverview::take(admin));
     let placement_outage = health.placement_outage();
-    let contended = InDoubtSurvey::take(admin, &health).await.contended;
+    let mut contended = InDoubtSurvey::take(admin, &health).await.contended;
+    name_accounts(context, contended.values_mut().flatten()).await;
     let Health { groups, placement, reports, refusals, .. } = health;
 
     let mut rows = Vec::new();
@@ -132,6 +136,18 @@ async fn show_replicas(context: &Context) -> Outcome {
         ));
     }
     Ok(report_outages(&groups, &reports, context.format))
+}
+
+/// Shows contended accounts by their names, if the user may read them.
+async fn name_accounts(context: &Context, contended: impl Iterator<Item = &mut Contended>) {
+    let (accounts, subjects): (Vec<_>, Vec<_>) =
+        contended.filter_map(|one| Some((one.account()?, &mut one.subject))).unzip();
+    let labels = context.client.labels(&accounts, Some(context.timeout.min(NAMES_TIMEOUT))).await;
+    for (subject, label) in subjects.into_iter().zip(labels.unwrap_or_default()) {
+        if let Some(Label::Account { ledger, name }) = label {
+            *subject = format!("account {name} in ledger {ledger}");
+        }
+    }
 }
 
 /// The accounts and keys at which several operations wait. A single one is no queue.

@@ -1,4 +1,4 @@
-//! Expires holds whose accounts are in two groups.
+//! Expires holds whose accounts are in two groups, and those that have to wait for their turn at a busy account.
 //!
 //! The ledger reports an expired hold repeatedly until it has ended, so a new leader needs nothing from the old one,
 //! and a report may be dropped. But it does so only every few seconds, and any number of holds may expire at once. So
@@ -20,13 +20,15 @@ impl ServingCoordinator {
     /// Handles an expired hold, which a separate transaction of the coordinator has to end.
     pub(super) fn on_due(&mut self, expire: Expire, cx: &Context<'_>) {
         let participants = cx.shared.participants(&Action::from(expire));
-        let (Some(own), Some(other)) = (participants.coordinator(), participants.others().next()) else { return };
-        let is_mine = own == cx.shared.me.group;
-        if is_mine
-            && self.queues.expiring.len() < cx.shared.limits.in_progress
+        let own = cx.shared.me.group;
+        let other = participants.others().next();
+        // Without another group, nothing else limits how many begin at once.
+        let limit = if other.is_some() { cx.shared.limits.in_progress } else { cx.shared.limits.per_peer };
+        if participants.coordinator() == Some(own)
+            && self.queues.expiring.len() < limit
             && self.queues.expiring.insert(expire.named().txn)
         {
-            self.queues.push_expiry(other, expire);
+            self.queues.push_expiry(other.unwrap_or(own), expire);
         }
     }
 

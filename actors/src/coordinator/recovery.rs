@@ -10,7 +10,7 @@
 //! | row | the attempt's ballot | known about it | response |
 //! |---|---|---|---|
 //! | I1 | newer than the serving one | nothing (anything else is asserted) | none: this node is deposed |
-//! | I2 | own or older | in progress: proposed, or begun and undecided | none: the decision will be sent |
+//! | I2 | own or older | in progress, with or without `Begin` | none: the decision will be sent |
 //! | I3 | own or older | decided | the decision |
 //! | I4 | older | nothing | abort: its `Begin` had no effect, or never will |
 //! | I5 | own | nothing | abort: a leader knows each of its attempts until their `Begin` has had no effect |
@@ -59,7 +59,7 @@ pub const ROWS: &[&str] = &["I1", "I2", "I3", "I4", "I5", "I6", "T2", "T3", "T4"
 enum AttemptStatus {
     /// Nothing, nor about any other attempt of the same transaction.
     Unknown,
-    /// Its `Begin` is proposed or applied, and it is not decided.
+    /// It has asked for votes, and is not decided.
     InProgress,
     Decided(Verdict),
     /// Nothing, but another attempt of the same transaction is in progress or decided.

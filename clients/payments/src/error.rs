@@ -20,7 +20,7 @@ pub enum Error {
     /// status is `Unavailable` or `Unknown`.
     Unknown(Status),
     /// Not final, like `Unknown`: the payment waited behind other transactions until its deadline. Contains what it
-    /// waited for, such as `account 7` or `key stock/12`.
+    /// waited for, such as `account alice` or `key stock/12`.
     Contended(String),
 }
 

@@ -398,10 +398,10 @@ impl Attempt {
             (Phase::Sources, Ok(DriverResponse::Accounts(found))) if found.len() == self.plan.sources().len() => {
                 let found = found.into_iter().flatten().map(|account| (account.id, account)).collect();
                 let most = most_between(&self.inputs.sources, &found);
-                self.inputs.sources = found;
+                let is_first = mem::replace(&mut self.inputs.sources, found).is_empty();
                 if self.plan.is_short_of_funds(&self.inputs.sources) && !self.plan.is_short_of_funds(&most) {
                     // The reads may have missed money on its way from one source to another.
-                    return Ok(Next::Wait(Phase::Sources));
+                    return Ok(Next::Wait(if is_first { Phase::Sources } else { self.retry_after_race()? }));
                 }
                 // An earlier attempt may have seen other balances, and committed. So only refuse if the name has no
                 // record.
@@ -469,9 +469,10 @@ impl Attempt {
         Ok(Phase::Sent(Box::new(PlannedTransaction { transaction, note })))
     }
 
-    /// The name is free after a conflict, so another transaction has taken a slot, or changed a source.
+    /// Begins again after a pause, because another transaction has taken a slot, or changed a source.
     fn retry_after_race(&mut self) -> Result<Phase, Error> {
         self.inputs.round += 1;
+        self.inputs.sources.clear();
         let next = if self.inputs.round > REVERSALS_LIMIT { Err(UNKNOWN) } else { Ok(Phase::Pause) };
         planted!(Bug::TakenSlotConflicts => Err(Error::Conflict(None)), else next)
     }

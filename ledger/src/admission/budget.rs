@@ -17,6 +17,8 @@ pub(crate) const STEPS_PER_USER: usize = 4096;
 /// The steps that one entry may spend on rechecking operations that remain blocked. Beyond it, such operations have to
 /// be retried.
 const WASTED_STEPS_LIMIT: usize = 16_384;
+/// The most steps of an ordinary payment, with a few transfers and conditions.
+pub(crate) const ORDINARY_STEPS: usize = 3;
 /// Bytes that are read, copied or hashed in a step.
 const BYTES_PER_STEP: usize = 512;
 

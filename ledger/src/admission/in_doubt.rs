@@ -364,10 +364,11 @@ fn lock_conflict(
     let is_held = (others.readers > 0 || others.reconfigurations > 0) && effect.writes();
     let is_claimed = turn.reserves && busy.claims().is_some_and(|claims| claims.conflict_with(effect, turn.position));
     if is_held || is_claimed {
-        return Some(Obstacle::Locked);
+        // Those that want the lock keep one line, or it would move whenever a reader follows a writer.
+        return Some(if effect.needs_quiescence() { Obstacle::InDoubt } else { Obstacle::Locked });
     }
     let keeps_floors = others.floors.is_empty() || others.floors.allow(row, &busy.sums().nets, effect);
-    planted!(Bug::FloorsNotKept => false, else !keeps_floors).then_some(Obstacle::Bound)
+    planted!(Bug::FloorsNotKept => false, else !keeps_floors).then_some(Obstacle::Floor)
 }
 
 /// Whether the account is closed or frozen to an effect. `Later` if something in doubt may change that.
@@ -499,6 +500,24 @@ impl InDoubtEffects {
         })
     }
 
+    /// Whether an obstacle at one account makes an operation wait, whatever else does.
+    pub(crate) fn blocks(&self, shards: &Shards, needs: &LockSet, turn: Turn, point: WaitPoint) -> bool {
+        let WaitPoint::Account(place, obstacle) = point else { return false };
+        let row = shards.row(place);
+        let (Some(busy), Some(effect)) = (self.of(row, place), needs.effect_on(place)) else { return false };
+        match obstacle {
+            Obstacle::Headroom => {
+                run_checks(shards, row, Some(busy), effect, turn.position).contains(&Admissibility::Later)
+            }
+            Obstacle::Condition => {
+                needs.bounds.iter().any(|bound| bound.place == place && !bound.is_settled(row, &busy.sums().nets))
+            }
+            Obstacle::InDoubt | Obstacle::Locked | Obstacle::Floor => {
+                lock_conflict(row, Some(busy), effect, turn) == Some(obstacle)
+            }
+        }
+    }
+
     /// The first account at which the transactions in doubt could still decide a condition either way.
     pub(crate) fn unsettled(&self, shards: &Shards, bounds: &[Bound]) -> Option<WaitPoint> {
         let is_unsettled = |bound: &&Bound| {
@@ -506,7 +525,7 @@ impl InDoubtEffects {
             self.of(row, bound.place).is_some_and(|busy| !bound.is_settled(row, &busy.sums().nets))
         };
         let bound = planted!(Bug::ConditionIgnoresDoubt => None, else bounds.iter().find(is_unsettled))?;
-        Some(WaitPoint::Account(bound.place, Obstacle::Bound))
+        Some(WaitPoint::Account(bound.place, Obstacle::Condition))
     }
 
     /// Sets the floors of a transaction that has voted yes.

@@ -44,7 +44,7 @@ use fences::Fences;
 use in_doubt::{AccountInDoubt, InDoubtEffects};
 use lock_set::{AccountEffect, AccountEffects, LockSet};
 use locks::{Lock, Locks};
-use order::{Obstacle, QueuePosition, Turn, WaitPoint};
+use order::{QueuePosition, Turn, WaitPoint};
 use queue::{QueuedKind, QueuedOperation, Requester, WaitQueue};
 
 /// Comparisons of a key with a range that count as one step.
@@ -106,7 +106,7 @@ impl Admission {
         turn: &mut Turn,
     ) -> Admissibility {
         match self.decide(shards, needs, *turn) {
-            Admissibility::Later if transaction.is_some_and(Transaction::is_freeze) => {
+            Admissibility::Later if transaction.is_some_and(Transaction::only_freezes) => {
                 turn.position = QueuePosition::FRONT;
                 self.decide(shards, needs, *turn)
             }
@@ -257,7 +257,7 @@ impl Admission {
         deadline: LogTime,
     ) -> QueuePosition {
         let waits_at = self.wait_point(shards, &claims, turn);
-        claims.claim_quiescence(|place| waits_at == WaitPoint::Account(place, Obstacle::Bound));
+        claims.claim_quiescence(|place| waits_at.is_bound_on(place));
         let position = self.queue.next_position(turn.position.is_ordinary);
         self.claim(shards, position, kind.user(), &claims);
         let requesters = requester.into_iter().collect();
@@ -282,15 +282,16 @@ impl Admission {
     /// If it is not in the queue.
     pub(crate) fn keep_waiting(&mut self, shards: &mut Shards, turn: Turn, mut needs: LockSet) {
         let position = turn.position;
-        let point = self.wait_point(shards, &needs, turn);
         let waiter = self.queue.get(position).expect("the operation is in the queue");
         let user = waiter.kind.user().copied();
         let point_before = waiter.waits_at;
+        // Leaving a line wakes the next in it, so a passing obstacle must not move the whole line.
+        let stays = self.in_doubt.blocks(shards, &needs, turn, point_before);
+        let point = if stays { point_before } else { self.wait_point(shards, &needs, turn) };
         // After a bound has blocked it, new reservations at that account wait until it has left the queue. Otherwise
         // they could keep the range open, or set new floors, forever.
         let was_claimed = |place| waiter.claims.effect_on(place).is_some_and(|claim| claim.read);
-        let is_bounded = |place| point == WaitPoint::Account(place, Obstacle::Bound);
-        needs.claim_quiescence(|place| is_bounded(place) || was_claimed(place));
+        needs.claim_quiescence(|place| point.is_bound_on(place) || was_claimed(place));
         if waiter.claims != needs {
             let before = self.queue.replace_claims(position, needs.clone());
             self.unclaim(shards, position, user.as_ref(), &before);

@@ -47,17 +47,19 @@ impl Turn {
 /// that lacks funds.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Obstacle {
-    /// It needs an account with nothing in doubt.
+    /// It needs the account's lock, and so an account with nothing in doubt.
     InDoubt,
     /// The account is locked, or an earlier operation waits for a lock on it.
     Locked,
     /// A balance rule or an overflow depends on transactions in doubt, or on earlier operations.
     Headroom,
-    /// One of its own conditions depends on transactions in doubt, or it could break one of theirs.
-    Bound,
+    /// One of its conditions depends on transactions in doubt.
+    Condition,
+    /// It could break the condition of a transaction in doubt.
+    Floor,
 }
 
-wire_tags!(Obstacle { 1 => InDoubt, 2 => Locked, 3 => Headroom, 4 => Bound });
+wire_tags!(Obstacle { 1 => InDoubt, 2 => Locked, 3 => Headroom, 4 => Condition, 5 => Floor });
 
 /// Where an operation waits. Keys or parts with the same hash share a line, which only makes an operation wait for an
 /// earlier one.
@@ -71,9 +73,14 @@ pub(crate) enum WaitPoint {
 }
 
 impl WaitPoint {
-    pub(super) fn of_account(place: AccountRef) -> [WaitPoint; 4] {
-        [Obstacle::InDoubt, Obstacle::Locked, Obstacle::Headroom, Obstacle::Bound]
+    pub(super) fn of_account(place: AccountRef) -> [WaitPoint; 5] {
+        [Obstacle::InDoubt, Obstacle::Locked, Obstacle::Headroom, Obstacle::Condition, Obstacle::Floor]
             .map(|obstacle| WaitPoint::Account(place, obstacle))
+    }
+
+    /// Whether an operation waits here because of a bound on this account.
+    pub(super) fn is_bound_on(self, account: AccountRef) -> bool {
+        matches!(self, WaitPoint::Account(place, Obstacle::Condition | Obstacle::Floor) if place == account)
     }
 }
 

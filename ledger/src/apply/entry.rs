@@ -27,7 +27,8 @@ use super::decoded::{CommandEnd, DecodedAction, DecodedEntry, DecodedTransaction
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::admission::budget::EntryBudget;
-use crate::admission::order::QueuePosition;
+use crate::admission::budget::ORDINARY_STEPS;
+use crate::admission::order::{QueuePosition, WaitPoint};
 use crate::admission::queue::{QueuedKind, Requester};
 use crate::history;
 use crate::output::{ApplyOutput, ClientOutput, CommandResult};
@@ -501,21 +502,33 @@ fn wake(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<Appl
     if state.history.lacks_pages() {
         return state.admission.wake_again(position);
     }
+    let line = state.admission.queue().get(position).map(|waiter| waiter.waits_at);
     state.reconsider(position, outputs);
     history::prefetch::release(&mut state.history, before);
-    limit_waiting(state, position, outputs);
+    limit_waiting(state, position, line, outputs);
 }
 
 /// Charges for an operation that was reconsidered and still waits, and evicts it if the entry has had too many of
 /// those. Otherwise a batch of credits to one account would recheck a large transaction there once per credit.
-fn limit_waiting(state: &mut LedgerState, position: QueuePosition, outputs: &mut Vec<ApplyOutput>) {
-    let steps = match state.admission.queue().get(position).map(|waiter| &waiter.kind) {
-        None | Some(QueuedKind::Read(..)) => return, // An account has at most one read.
-        Some(QueuedKind::Transfer(_)) => 0,
-        Some(QueuedKind::Transaction(waiting)) => waiting.transaction.steps(),
-        Some(QueuedKind::Prepare(txn, _)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
+///
+/// An ordinary payment that stays in its `line` is never evicted. It costs no more than the change that woke it, and
+/// its eviction would wake the next one, until the whole line retries through the log.
+fn limit_waiting(
+    state: &mut LedgerState,
+    position: QueuePosition,
+    line: Option<WaitPoint>,
+    outputs: &mut Vec<ApplyOutput>,
+) {
+    let Some(waiter) = state.admission.queue().get(position) else { return };
+    let steps = match &waiter.kind {
+        QueuedKind::Read(..) => return, // An account has at most one read.
+        QueuedKind::Transfer(_) => 0,
+        QueuedKind::Transaction(waiting) => waiting.transaction.steps(),
+        QueuedKind::Prepare(txn, _) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
     };
-    if !state.admission.budget.charge_recheck(steps) {
+    if steps <= ORDINARY_STEPS && line == Some(waiter.waits_at) {
+        state.admission.budget.add_debt(steps);
+    } else if !state.admission.budget.charge_recheck(steps) {
         stop_waiting(state, position, outputs);
     }
 }

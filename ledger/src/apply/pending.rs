@@ -12,19 +12,20 @@ use drachma_protocol::time::Span;
 
 use super::balances::BalanceLegs;
 use crate::admission::Admissibility;
+use crate::admission::locks::Lock;
 use crate::admission::order::Turn;
 use crate::apply::needs::LockSetBuilder;
 use crate::output::{ApplyOutput, TxnOutput};
 use crate::shards::accounts::AccountLookup;
 use crate::shards::moves::MoveRestriction;
 use crate::shards::reserve::postpone_expiry;
-use crate::shards::{AccountRef, reserve};
+use crate::shards::{AccountRef, Shards, reserve};
 use crate::state::LedgerState;
 use crate::users::{Stamp, UserNumber};
 
 /// The interval between attempts to expire a hold that is locked or frozen.
 const EXPIRY_RETRY_INTERVAL: Span = Span::from_millis(20);
-/// The bounds of the backoff between reports of an expired cross-group hold to the coordinator.
+/// The bounds of the backoff between reports of an expired hold to the coordinator.
 const MIN_REPORT_INTERVAL: Span = Span::from_millis(1_000);
 const MAX_REPORT_INTERVAL: Span = Span::from_millis(10_000);
 
@@ -91,14 +92,17 @@ impl LedgerState {
         let id = TxnId::from(&transfer).expiry_id(due.date);
         let expire = Expire { id, pending, debit, credit };
 
-        // A cross-group hold must end on both sides or neither, so the coordinator expires it by two-phase commit. The
-        // report can be lost with a leader, and is repeated until the hold is gone.
+        // A report to the coordinator can be lost with a leader, and is repeated until the hold is gone.
+        let late = now.since(expires_at.unwrap_or(now));
+        let mut report = |shards: &mut Shards| {
+            postpone_expiry(shards, &due, now + late.clamp(MIN_REPORT_INTERVAL, MAX_REPORT_INTERVAL));
+            planted!(Bug::ExpiryNotTold => {}, else outputs.push(ApplyOutput::Txn(TxnOutput::Due(expire))));
+        };
+
+        // A cross-group hold must end on both sides or neither, so the coordinator expires it by two-phase commit.
         if self.shards.lookup(credit) == AccountLookup::Remote {
             planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, expire), else {});
-            let late = now.since(expires_at.unwrap_or(now)).0;
-            let pause = Span(late.clamp(MIN_REPORT_INTERVAL.0, MAX_REPORT_INTERVAL.0));
-            postpone_expiry(&mut self.shards, &due, now + pause);
-            planted!(Bug::ExpiryNotTold => {}, else outputs.push(ApplyOutput::Txn(TxnOutput::Due(expire))));
+            report(&mut self.shards);
             return true;
         }
 
@@ -113,9 +117,13 @@ impl LedgerState {
             Bug::HoldExpiresWhileFrozen => self.shards.shard_restriction(self.shards.locate(credit)),
             else self.shards.account_restriction([debit, credit])
         );
+        let is_ending = self.admission.is_locked(&Lock::Pending(expire.named().txn));
         if free && restriction != Some(MoveRestriction::Frozen) {
             let stamp = self.clock.stamp(UserNumber::NONE, TxnId { id, first: debit });
             self.end_expired(expire.named(), None, stamp);
+        } else if late >= MIN_REPORT_INTERVAL && restriction.is_none() && !is_ending {
+            // Reads or conditions that overlap could block it forever. The coordinator's attempt waits in the queue.
+            report(&mut self.shards);
         } else {
             postpone_expiry(&mut self.shards, &due, now + EXPIRY_RETRY_INTERVAL);
         }

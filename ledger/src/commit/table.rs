@@ -73,8 +73,8 @@ pub enum PrepareRow {
     Replace,
     /// `prepare-9`: the attempt is older than the one held, so this is a late copy: no response.
     Stale,
-    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `InProgress`. A prepare is sent
-    /// together with its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted.
+    /// `prepare-10`: an older attempt has voted yes, and its end is not known here: vote `InProgress`. A prepare does not
+    /// wait for its `Begin`, so it does not prove that the `Begin` took effect and the older attempt was aborted.
     /// If the older one was committed and its resolve is late, discarding it would lose one side of the transaction.
     Unresolved,
 }

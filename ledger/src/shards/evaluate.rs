@@ -25,7 +25,7 @@ pub(crate) struct Evaluation {
     pub(crate) bytes: usize,
 }
 
-/// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
+/// Computes the replies and writes of a prepared transaction, whose locks and floors keep its conditions true.
 pub(crate) fn evaluate_prepared(scope: ShardScope<'_>, transaction: &Transaction) -> Evaluation {
     let is_unprotected = planted!(Bug::FloorsNotKept => true, Bug::ConditionIgnoresDoubt => true, else false);
     debug_assert!(

@@ -70,6 +70,46 @@ fn a_release_does_not_reconsider_the_whole_queue() {
 }
 
 #[test]
+fn readers_and_writers_of_an_account_that_take_turns_do_not_move_its_line() {
+    let mut fixture = LedgerFixture::new(G1);
+    let txn = |id| {
+        let second = if id % 2 == 0 { pay(11, 1, 1) } else { Operation::Read(AccountId(11)) };
+        CrossGroupTxn::new(transaction_of(id, &[Operation::Read(AccountId(1)), second]), 1)
+    };
+    fixture.run((1..=1000).map(|id| txn(id).begin()).collect::<Vec<_>>());
+    for id in 1..=3 {
+        let (outputs, steps) = run_counting_steps(&mut fixture, vec![abort(&txn(id))]);
+        assert!(steps < 50, "{steps}");
+        assert_eq!(voters(&outputs), [id + 1]);
+    }
+}
+
+#[test]
+fn a_passing_lock_does_not_move_the_line_of_those_that_lack_funds() {
+    let mut fixture = LedgerFixture::new(G1);
+    let payer = |id, amount| CrossGroupTxn::new(transaction_of(id, &[pay(1, 11, amount)]), 1);
+    fixture.run([payer(1, 1).begin(), payer(2, 9).begin()]);
+    fixture.run((3..=1000).map(|id| payer(id, 5).begin()).collect::<Vec<_>>());
+    fixture.run_one(freeze_across(1001).begin());
+    let (outputs, steps) = run_counting_steps(&mut fixture, vec![abort(&payer(1, 1))]);
+    assert!(steps < 50 && voters(&outputs).is_empty(), "{steps}");
+}
+
+#[test]
+fn a_large_transaction_that_is_evicted_takes_no_line_with_it() {
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, ..NewAccount::default() }]);
+    fixture.prepare(move_money(1, 11, 1, 1_000), 1);
+    assert_eq!(fixture.transact(&transaction_of(2, &vec![pay(1, 2, 1); 1_000])), None);
+    fixture.run((10..20).map(|id| writer(id).begin()).collect::<Vec<_>>());
+
+    let credits: Vec<_> = (100..200).map(|id| move_money(id, 101, 1, 1)).collect();
+    let outputs = fixture.run([transfers(&credits), abort(&writer(10))]);
+    assert_eq!(done(&outputs).map(|done| done.result), Some(TransferResult::Retry));
+    assert_eq!(voters(&outputs), [11]);
+}
+
+#[test]
 fn later_readers_do_not_starve_a_writer() {
     let mut fixture = LedgerFixture::new(G1);
     let reads = [1, 11].map(|account| Operation::Read(AccountId(account)));
@@ -80,14 +120,41 @@ fn later_readers_do_not_starve_a_writer() {
     assert_eq!(voters(&fixture.run_one(abort(&reader(1)))), [2]);
 }
 
+fn freeze(account: u128) -> Operation {
+    Operation::Update(Update { frozen: Some(Freeze::Debits), ..Update::of(AccountId(account), 1) })
+}
+
+/// Freezes an account in each group.
+fn freeze_across(id: u128) -> CrossGroupTxn {
+    CrossGroupTxn::new(transaction_of(id, &[freeze(1), freeze(11)]), 1)
+}
+
+#[test]
+fn a_freeze_across_groups_goes_first_but_keeps_the_order_of_groups() {
+    let mut fixture = LedgerFixture::new(G1);
+    let payer = |id| CrossGroupTxn::new(transaction_of(id, &[pay(1, 11, 10)]), 1);
+    fixture.run([payer(1).begin(), payer(2).begin()]);
+    assert_eq!(votes(&fixture.run_one(unordered(freeze_across(3).begin()))), [VoteKind::Blocked]);
+    assert_eq!(votes(&fixture.run_one(freeze_across(4).begin())), []);
+    assert_eq!(voters(&fixture.run_one(abort(&payer(1)))), [4]);
+}
+
+#[test]
+fn other_work_does_not_go_first_with_a_freeze() {
+    let mut fixture = LedgerFixture::new(G1);
+    fixture.run([writer(1).begin(), writer(2).begin()]);
+    assert_eq!(fixture.transact(&transaction_of(3, &[freeze(1), Operation::Delete(key_of(G1, 0))])), None);
+    let outputs = fixture.run_one(abort(&writer(1)));
+    assert_eq!((voters(&outputs), done(&outputs)), (vec![2], None));
+}
+
 #[test]
 fn a_freeze_goes_to_the_front() {
     let mut fixture = LedgerFixture::new(G1);
     let holder = move_money(1, 1, 11, 10);
     fixture.begin(holder, 1);
     assert_eq!(fixture.transfer(move_money(2, 1, 2, 10)), None);
-    let freeze = Operation::Update(Update { frozen: Some(Freeze::Debits), ..Update::of(AccountId(1), 1) });
-    assert_eq!(fixture.transact(&transaction_of(3, &[freeze])), None);
+    assert_eq!(fixture.transact(&transaction_of(3, &[freeze(1)])), None);
     assert_eq!(late(&fixture.decide(holder, 1, Verdict::Abort))[0].2, rejected(Reason::Frozen));
 }
 
@@ -144,6 +211,17 @@ fn a_change_waits_only_if_it_could_break_a_prepared_condition() {
     assert_eq!(fixture.transfer(move_money(4, 4, 1, 1)), None, "above the ceiling");
     assert_eq!(fixture.transfer(move_money(5, 1, 5, 6)), None, "below the floor");
     assert_eq!(late(&fixture.run_one(abort(&holder))).len(), 2);
+}
+
+#[test]
+fn a_change_that_waits_for_a_floor_is_not_behind_an_unsettled_condition() {
+    let mut fixture = LedgerFixture::new(G1);
+    let holder = CrossGroupTxn::new(when(1, &[at_least(1, 10)], &[pay(2, 11, 1)]), 1);
+    fixture.run_one(holder.begin());
+    fixture.prepare(move_money(2, 11, 1, 5), 1);
+    assert_eq!(fixture.transact(&when(3, &[at_least(1, 12)], &[pay(2, 3, 1)])), None);
+    assert_eq!(fixture.transfer(move_money(4, 1, 3, 1)), None);
+    assert_eq!(late(&fixture.run_one(abort(&holder)))[0].2, COMMITTED);
 }
 
 #[test]

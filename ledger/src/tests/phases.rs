@@ -4,10 +4,11 @@
 //! their own.
 
 use drachma_protocol::model::{
-    Action, CaptureHold, Expire, Flags, Operation, PendingState, PlaceHold, ReleaseHold, Transaction,
+    Action, Balance, BalanceCondition, CaptureHold, Condition, Expire, Flags, Operation, PendingState, PlaceHold,
+    ReleaseHold, Transaction,
 };
 
-use super::keys::{CrossGroupTxn, command, done, pair, pay, transaction_of, voted};
+use super::keys::{CrossGroupTxn, command, done, pair, pay, transaction_of, voted, when};
 use super::*;
 
 const FOR_EVER: Option<Span> = None;
@@ -352,7 +353,7 @@ fn one_decision_ends_a_cross_group_hold_in_both_groups() {
 }
 
 #[test]
-fn a_capture_that_overtakes_its_holds_commit_waits_or_dies() {
+fn a_capture_that_overtakes_its_holds_commit_waits_or_is_blocked() {
     let (mut g1, mut g2) = pair();
     let reserve = CrossGroupTxn::new(create_hold(1, 1, 11, 4, FOR_EVER), 5);
     let replies = reserve.prepare_both(&mut g1, &mut g2);
@@ -462,6 +463,24 @@ fn an_in_doubt_read_of_an_account_delays_the_expiry_of_its_holds() {
     assert_eq!(g1.ledger.view().outcome(late), Some(Outcome::Rejected(Reason::PendingExpired)));
     g1.wait_until(200 + 20_000);
     assert_eq!((g1.state(1, 1), g1.totals_of(1)), (Some(PendingState::Expired), [0, 0, 0, 10]));
+}
+
+#[test]
+fn conditions_that_overlap_do_not_keep_a_hold_from_expiring() {
+    let mut g1 = LedgerFixture::new(G1);
+    assert_eq!(g1.result(&create_hold(1, 1, 2, 10, Span(100))), COMMITTED);
+    let emptied = Condition::AvailableAtMost(BalanceCondition { account: AccountId(1), balance: Balance::of(0, 0) });
+    let skipping = |id| CrossGroupTxn::new(when(id, std::slice::from_ref(&emptied), &[pay(3, 11, 1)]), 1);
+    assert_eq!(votes(&g1.run_one(skipping(2).begin())), [VoteKind::Yes]);
+    assert_eq!(due(&g1.wait_until(200)), []);
+    let [expire] = due(&g1.wait_until(1_000_200))[..] else { panic!("it is reported after a second") };
+
+    let expiry = CrossGroupTxn::of(Action::from(expire), 1);
+    assert_eq!(votes(&g1.run([expiry.begin(), skipping(3).begin()])), [], "the next condition waits behind it");
+    assert_eq!(votes(&g1.run_one(skipping(2).decide(Verdict::Abort, Vec::new()))), [VoteKind::Yes]);
+    let outputs = g1.run_one(expiry.decide(Verdict::Commit, Vec::new()));
+    assert!(matches!(votes(&outputs)[..], [VoteKind::No(_)]));
+    assert_eq!(g1.state(1, 1), Some(PendingState::Expired));
 }
 
 #[test]

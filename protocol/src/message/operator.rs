@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
+use crate::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
 use crate::log::claim::Claims;
 use crate::log::lineage::Lineage;
 use crate::log::proof::MarkProof;
@@ -651,6 +651,13 @@ pub struct Contended {
     pub subject: String,
     /// The number of operations that it blocks.
     pub waiting: u64,
+}
+
+impl Contended {
+    /// Its account; `None` for a key.
+    pub fn account(&self) -> Option<AccountId> {
+        self.subject.strip_prefix("account ")?.parse().ok().map(AccountId)
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -156,13 +156,7 @@ impl Transaction {
 
     /// Whether it freezes accounts, and stores nothing but a little of their metadata, such as the reason.
     pub fn is_freeze(&self) -> bool {
-        let metadata_start = |operation: &Operation| match operation {
-            Operation::Update(Update { account, ledger, frozen: Some(Freeze::Debits | Freeze::All), .. }) => {
-                Key::of_account(*ledger, *account, "").map(|key| key.part_prefix())
-            }
-            _ => None,
-        };
-        let frozen: BTreeSet<Vec<u8>> = self.operations.iter().filter_map(metadata_start).collect();
+        let frozen = self.frozen_metadata();
         if frozen.is_empty() {
             return false;
         }
@@ -175,6 +169,31 @@ impl Transaction {
             pairs += 1;
         }
         bytes <= METADATA_LIMIT && pairs <= METADATA_ENTRIES_LIMIT
+    }
+
+    /// Whether it [is a freeze](Self::is_freeze) that uses nothing but the frozen accounts and their metadata.
+    pub fn only_freezes(&self) -> bool {
+        let accounts: BTreeSet<AccountId> = self.freezes().map(|update| update.account).collect();
+        let metadata = self.frozen_metadata();
+        let is_frozen = |subject| match subject {
+            Subject::Account(account) => accounts.contains(&account),
+            Subject::Key(key) => metadata.contains(&key.part_prefix()),
+            Subject::Name(_) => true,
+        };
+        self.is_freeze() && self.subjects().all(is_frozen)
+    }
+
+    fn freezes(&self) -> impl Iterator<Item = &Update> {
+        self.operations.iter().filter_map(|operation| match operation {
+            Operation::Update(update @ Update { frozen: Some(Freeze::Debits | Freeze::All), .. }) => Some(update),
+            _ => None,
+        })
+    }
+
+    /// The prefixes of the metadata of the accounts that it freezes.
+    fn frozen_metadata(&self) -> BTreeSet<Vec<u8>> {
+        let start = |update: &Update| Key::of_account(update.ledger, update.account, "").map(|key| key.part_prefix());
+        self.freezes().filter_map(start).collect()
     }
 
     /// The same transaction under a name, which replaces its id.

@@ -245,18 +245,17 @@ fn money_that_moves_between_the_sources_leaves_no_rejection() {
     let reading = |reads: &[DriverResponse]| {
         payer("p", pay("promo+cash shop 5.00"), [euros()].into_iter().chain(reads.iter().cloned()))
     };
-    let reads_again = |reads: &[DriverResponse]| matches!(reading(reads).question(), DriverRequest::Accounts(_));
 
     // The 5.00 go from cash to promo between its two reads, and do so again during the next two.
     let missed = read([0, 0], [500, 500]);
-    assert!(reads_again(std::slice::from_ref(&missed)));
-    assert!(reads_again(&[missed.clone(), read([500, 500], [1000, 1000])]));
+    assert!(matches!(reading(std::slice::from_ref(&missed)).question(), DriverRequest::Accounts(_)));
+    assert_eq!(reading(&[missed.clone(), read([500, 500], [1000, 1000])]).question(), DriverRequest::Pause);
     assert_eq!(amounts_of(&sending(&reading(&[missed.clone(), read([500, 0], [500, 500])]))), [500, 0]);
     // If they were seen and then leave, a guard fails.
     assert!(!guards_hold(&sending(&reading(&[read([0, 0], [500, 0])])), [0, 0, 0]));
     // Sources that really are short get their rejection, also with a small income.
-    assert!(!reads_again(&[missed, read([0, 0], [510, 500])]));
-    assert!(!reads_again(&[read([100, 0], [100, 0])]));
+    assert_eq!(amounts_of(&sending(&reading(&[missed, read([0, 0], [510, 500])]))), [0, 500]);
+    assert_eq!(amounts_of(&sending(&reading(&[read([100, 0], [100, 0])]))), [100, 400]);
 }
 
 #[test]

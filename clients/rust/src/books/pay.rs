@@ -9,11 +9,13 @@ use drachma_payments::{DriverRequest, DriverResponse, Ledgers, Lookup, Payer, Ti
 use drachma_protocol::ids::{Epoch, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Response};
 use drachma_protocol::message::level::Level;
-use drachma_protocol::model::{RecordReply, Transaction, TxnName};
+use drachma_protocol::model::{RecordReply, Subject, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep};
 
-use super::{Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt};
+use super::{
+    AccountRef, Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt,
+};
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::history::{Invocation, RecordEnd};
@@ -67,7 +69,7 @@ impl<'a> Driver<'a> {
                 }
                 let TransactionAnswer { status, replayed, decision, waited_for, .. } = done;
                 let awaited = waited_for.and_then(|index| transaction.subjects().nth(index as usize));
-                self.waited_for = awaited.map(|subject| subject.to_string());
+                self.waited_for = awaited.map(|subject| self.describe(subject, transaction));
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
                 }
@@ -99,6 +101,17 @@ impl<'a> Driver<'a> {
                 DriverResponse::Paused(random() as u32)
             }
         })
+    }
+
+    /// An account or key of a transaction, as the caller has named it.
+    fn describe(&self, subject: Subject<'_>, transaction: &Transaction) -> String {
+        for Line { ledger, from, to, .. } in self.books.preview(transaction) {
+            let is_subject = |account: &AccountRef| subject == Subject::Account(account.id(ledger.number));
+            if let Some(AccountRef::Name(name)) = [from, to].into_iter().find(is_subject) {
+                return format!("account {name}");
+            }
+        }
+        subject.to_string()
     }
 
     /// The nearest replica's answer to a question that accepts a local read, if it gives one.

@@ -212,9 +212,10 @@ async fn a_retry_that_a_full_group_refuses_gets_its_receipt_over_a_slow_network(
 
 #[tokio::test(start_paused = true)]
 async fn a_payment_that_waits_until_its_deadline_says_what_it_waited_for() {
-    let busy_payee = |received: ReceivedRequest| {
+    let shop = "shop".parse::<model::AccountName>().unwrap().account(1);
+    let busy_payee = move |received: ReceivedRequest| {
         let Call::Query(query) = &received.request.call else {
-            let is_payee = |subject| subject == model::Subject::Account(AccountId(2));
+            let is_payee = |subject| subject == model::Subject::Account(shop);
             let waited_for = received.transactions()[0].subjects().position(is_payee).map(|index| index as u32);
             return received.reply_to_all(&TransactionDone { waited_for, ..TransferResult::Retry.into() });
         };
@@ -227,7 +228,7 @@ async fn a_payment_that_waits_until_its_deadline_says_what_it_waited_for() {
     };
     let fake = FakeCluster::start(&[&[1]], &[], busy_payee).await;
     let books = Books::new(fake.client().await);
-    let payment = Payment::of([Leg::parse("1", "1", "2", "5").unwrap()]);
+    let payment = Payment::of([Leg::parse("1", "alice", "shop", "5").unwrap()]);
     let result = books.pay(&"order-1".parse().unwrap(), &payment, Some(Duration::from_secs(2))).await;
-    assert_eq!(result, Err(Error::Contended("account 2".to_owned())));
+    assert_eq!(result, Err(Error::Contended("account shop".to_owned())));
 }

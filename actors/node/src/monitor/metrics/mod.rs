@@ -438,7 +438,7 @@ fn labels_of<'a>(actor: &'a ActorStatus, group: &'a str) -> Labels<'a> {
 /// must not reveal which one it is.
 fn contention_rows(group: GroupId, contended: &[Contended]) -> impl Iterator<Item = ([String; 3], &Contended)> {
     contended.iter().enumerate().map(move |(index, one)| {
-        let kind = if one.subject.starts_with("account ") { "account" } else { "key" };
+        let kind = if one.account().is_some() { "account" } else { "key" };
         ([group.to_string(), (index + 1).to_string(), kind.to_owned()], one)
     })
 }

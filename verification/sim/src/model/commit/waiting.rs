@@ -64,7 +64,7 @@ pub(super) fn overtakes(state: &State, message: &TxnMessage) -> bool {
 }
 
 fn waits_in(state: &State, group: usize) -> bool {
-    state.groups[group].applied.ledger.view().in_doubt().iter().any(|held| held.waiting)
+    !state.groups[group].applied.ledger.view().waits().is_empty()
 }
 
 /// What should happen, and the bounds that it needs.
