@@ -6,6 +6,7 @@ mod access;
 pub(crate) mod api;
 mod bad_input;
 mod changes;
+mod contention;
 mod controls;
 mod erasure;
 mod events;
