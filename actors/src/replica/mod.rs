@@ -496,10 +496,15 @@ impl Replica {
             // It has asked around, and lacks more than entries.
             return learner.on_hint(node, message.slot, acceptor, executor, cx);
         }
-        let is_wanted = wants_snapshot(message.slot, acceptor, executor, repair);
-        if learner.source() == Some(node) && is_wanted && !snapshots.is_copying() {
+        if learner.source() != Some(node) || snapshots.is_copying() {
+            return;
+        }
+        if wants_snapshot(message.slot, acceptor, executor, repair) {
             repair.on_offer();
             snapshots.on_piece(node, message, acceptor, learner, executor, cx);
+        } else if snapshots.is_fetching(message.slot) {
+            // Entries have overtaken it. If the piece were only dropped, it would count as lost and be requested again.
+            snapshots.interrupt_download();
         }
     }
 

@@ -272,6 +272,10 @@ impl SnapshotDownload {
         cx.effects.push(Effect::Continue);
     }
 
+    pub(super) fn is_fetching(&self, slot: Slot) -> bool {
+        matches!(&self.state, Stage::Fetching(fetching) if fetching.loader.slot() == slot)
+    }
+
     /// The slot of the snapshot that is being fetched, if its next chunk has arrived.
     pub(super) fn loading(&self) -> Option<Slot> {
         let Stage::Fetching(fetching) = &self.state else { return None };

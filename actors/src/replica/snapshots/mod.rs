@@ -432,6 +432,10 @@ impl Snapshots {
         }
     }
 
+    pub(super) fn is_fetching(&self, slot: Slot) -> bool {
+        self.download.is_fetching(slot)
+    }
+
     /// The slot of the snapshot that is being fetched, if its next chunk has arrived.
     pub(super) fn loading(&self) -> Option<Slot> {
         self.download.loading()
