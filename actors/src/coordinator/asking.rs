@@ -2,7 +2,7 @@
 //!
 //! An attempt may only wait in a group while it holds nothing in a higher one, or two attempts could wait for each other.
 //! Most transactions meet no other, so the first attempt asks all groups at once. It may wait only in the highest group
-//! with accounts or keys, and any other votes `Blocked` instead. The next attempt is then *ordered*: it asks each group
+//! with accounts or keys, and any other votes `Blocked` instead. Every further attempt is *ordered*: it asks each group
 //! only after all lower ones have voted, and so may wait in all of them.
 //!
 //! The home is asked by proposing `Begin`. Until then, the attempt has no record, and ends by presumed abort.

@@ -9,6 +9,7 @@
 //! - The decision that clients and participants receive is the applied one, never the proposed one.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::mem;
 
 use drachma_ledger::collections::{DenseMap, dense_map};
 use drachma_ledger::output::TxnOutput;
@@ -82,7 +83,7 @@ pub(super) struct Txn {
     pub(super) encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
-    // Whether its attempts ask the groups in ascending order, because an earlier one was blocked.
+    // Whether its attempts ask the groups in ascending order, as all but the first do.
     pub(super) is_ordered: bool,
     pub(super) participants: Participants,
     pub(super) waiters: Waiters,
@@ -372,9 +373,10 @@ impl ServingCoordinator {
         }
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
         txn.tries += 1;
-        if ended.votes.contains(&Some(VoteKind::Blocked)) && !txn.is_ordered {
+        // A group may also be blocked whose vote has not arrived yet, so every retry is ordered.
+        let was_ordered = mem::replace(&mut txn.is_ordered, planted!(Bug::BlockedRetriedAtOnce => false, else true));
+        if ended.votes.contains(&Some(VoteKind::Blocked)) && !was_ordered {
             // An ordered attempt waits in the groups' queues, so a pause would only cost time.
-            txn.is_ordered = planted!(Bug::BlockedRetriedAtOnce => false, else true);
             return self.begin(id, cx);
         }
         let pause = Span(pause / 2 + cx.shared.rng.below(pause));
@@ -433,7 +435,7 @@ impl ServingCoordinator {
 
     pub(super) fn set_timer(&mut self, id: TxnId, due: Option<Time>) {
         let Some(txn) = self.txns.get_mut(&id) else { return };
-        if let Some(old) = std::mem::replace(&mut txn.due, due) {
+        if let Some(old) = mem::replace(&mut txn.due, due) {
             self.timers.remove(&(old, id));
         }
         if let Some(due) = due {
@@ -447,7 +449,7 @@ impl ServingRole for ServingCoordinator {
     const IGNORED: Event = Event::CoordinatorIgnored;
 
     fn begin(mut serve: Serve, cx: &mut Context<'_>) -> ServingCoordinator {
-        let coordinated = std::mem::take(&mut serve.coordinated);
+        let coordinated = mem::take(&mut serve.coordinated);
         let mut serving = ServingCoordinator {
             ballot: serve.ballot,
             txns: dense_map(cx.shared.limits.seed),
