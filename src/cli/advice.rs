@@ -15,6 +15,14 @@ use super::{output, tables};
 /// The hint after a denial.
 pub(crate) const RIGHTS_HINT: &str = "`drachma access whoami` shows your rights; they are set in the access list";
 
+/// Why a write has no final answer. `awaited` is the account or key for which it has waited, if that is known.
+pub(crate) fn no_answer(awaited: Option<&str>) -> String {
+    match awaited {
+        Some(subject) => format!("Other transactions kept {subject} busy until the deadline; see `drachma status`."),
+        None => "No final answer; `drachma status` may show why.".to_owned(),
+    }
+}
+
 impl From<books::Error> for Failure {
     fn from(error: books::Error) -> Failure {
         let refusal = match error {

@@ -110,9 +110,7 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
     let result = context.books.pay(name, payment, Some(context.timeout)).await;
     let (status, receipt) = status(&result).map_err(|refusal| Error::Refused(refusal.clone()))?;
     let culprit = receipt.and_then(|receipt| receipt.culprit.account.as_ref()).map(ToString::to_string);
-    if let Err(Error::Contended(subject)) = &result {
-        output::remark(format!("Other transactions kept {subject} busy until the deadline."));
-    }
+    let awaited = if let Err(Error::Contended(subject)) = &result { Some(subject.clone()) } else { None };
     tables::print_outcome(context.format, tables::PAYMENT, [PaymentResponse::new(name, result)])?;
     let quoted_name = text::quoted(name.as_str());
     match status {
@@ -136,7 +134,7 @@ pub(crate) async fn pay(context: &Context, name: &TxnName, payment: &Payment) ->
         }
         _ => {
             rights::explain(context, status, &[]).await;
-            output::remark("No final answer; `drachma cluster health` may show why.");
+            output::remark(super::advice::no_answer(awaited.as_deref()));
             output::remark("Outcome unknown. Repeat the command under the same name: it never pays twice.");
             output::remark("Or get a final answer (cancels the transaction if it has not committed):");
             output::remark(format!("  drachma txn cancel --name {quoted_name}"));

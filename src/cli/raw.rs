@@ -8,7 +8,7 @@ use drachma_protocol::model::{OPERATIONS_LIMIT, Outcome as Settled, Reply, Subje
 use super::exit::{Exit, Failure, Outcome};
 use super::level::RequestSender;
 use super::verdict::{blame, exit, verdict};
-use super::{Context, output, text};
+use super::{Context, advice, output, text};
 
 /// Reports the outcome, and how to get a final answer if it is unknown.
 pub(crate) async fn report_transfer(
@@ -26,7 +26,7 @@ pub(crate) async fn report_transfer(
     )?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
-        output::remark("No final answer; `drachma cluster health` may show why.");
+        output::remark(advice::no_answer(None));
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
         output::remark(format!("  drachma txn cancel --id {id} --account {first}"));
     }
@@ -107,7 +107,8 @@ pub(crate) async fn report_transaction(
     output::print_outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {
-        output::remark("No final answer; `drachma cluster health` may show why.");
+        let awaited = done.waited_for.and_then(|index| transaction.subjects().nth(index as usize));
+        output::remark(advice::no_answer(awaited.map(|subject| subject.to_string()).as_deref()));
         output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
         output::remark(format!("  drachma txn cancel --id {id} {}", subject_option(context, transaction)));
     }

@@ -1,7 +1,7 @@
 //! `drachma status`: shows the state of every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_admin::health::{Health, ProblemReports};
@@ -9,6 +9,7 @@ use drachma_admin::in_doubt::InDoubtSurvey;
 use drachma_admin::placement::PlacementOverview;
 use drachma_admin::replicas::{Absence, SurveyedGroup, SurveyedReplica};
 use drachma_admin::{MemberState, Role, node};
+use drachma_client::books::LedgerRef;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{Contended, LeaderPhase, NodeStatus};
 use drachma_protocol::model::{Label, Members};
@@ -142,9 +143,13 @@ async fn show_replicas(context: &Context) -> Outcome {
 async fn name_accounts(context: &Context, contended: impl Iterator<Item = &mut Contended>) {
     let (accounts, subjects): (Vec<_>, Vec<_>) =
         contended.filter_map(|one| Some((one.account()?, &mut one.subject))).unzip();
-    let labels = context.client.labels(&accounts, Some(context.timeout.min(NAMES_TIMEOUT))).await;
+    let end = Instant::now() + context.timeout.min(NAMES_TIMEOUT);
+    let left = || Some(end.saturating_duration_since(Instant::now()));
+    let labels = context.client.labels(&accounts, left()).await;
     for (subject, label) in subjects.into_iter().zip(labels.unwrap_or_default()) {
         if let Some(Label::Account { ledger, name }) = label {
+            let defined = context.books.ledger(&LedgerRef::Number(ledger), left()).await;
+            let ledger = defined.map_or_else(|_| ledger.to_string(), |defined| defined.to_string());
             *subject = format!("account {name} in ledger {ledger}");
         }
     }
@@ -152,7 +157,7 @@ async fn name_accounts(context: &Context, contended: impl Iterator<Item = &mut C
 
 /// The accounts and keys at which several operations wait. A single one is no queue.
 fn contention_remark(contended: &[Contended]) -> Option<String> {
-    let describe = |one: &Contended| format!("{} ({} waiting)", output::printable(&one.subject), one.waiting);
+    let describe = |one: &Contended| format!("{} ({} queued)", output::printable(&one.subject), one.waiting);
     let queues: Vec<String> = contended.iter().filter(|one| one.waiting > 1).map(describe).collect();
     (!queues.is_empty()).then(|| format!("contended: {}", queues.join(", ")))
 }
@@ -369,7 +374,7 @@ mod tests {
     fn only_queues_of_several_operations_are_remarked_on() {
         let queue = |subject: &str, waiting| Contended { subject: subject.to_owned(), waiting };
         let contended = [queue("key stock/12", 40), queue("account 7", 2), queue("account 8", 1)];
-        let expected = "contended: key stock/12 (40 waiting), account 7 (2 waiting)";
+        let expected = "contended: key stock/12 (40 queued), account 7 (2 queued)";
         assert_eq!(contention_remark(&contended).as_deref(), Some(expected));
         assert_eq!(contention_remark(&contended[2..]), None);
     }

@@ -71,6 +71,7 @@ pub use request::{
     REFERENCE_LIMIT, Read, Rule, Write, with_home,
 };
 pub use slots::REVERSALS_LIMIT;
+pub use sources::STRICT_ATTEMPTS;
 pub use statement::{PostedTotals, STATEMENT_LIMIT, SortedStatement, StatementPosition};
 pub use stored::{VerifiedRecord, preview, reference, title};
 pub use view::{

@@ -466,7 +466,7 @@ impl PaymentPlan {
     /// Whether these accounts cannot pay an exact amount from several sources.
     pub(crate) fn is_short_of_funds(&self, sources: &BTreeMap<AccountId, Account>) -> bool {
         let mut steps = self.note.steps.clone();
-        let mut splitter = Splitter::new(sources, &self.creations);
+        let mut splitter = Splitter::new(sources, &self.creations, 0);
         self.draws.iter().all(|draw| splitter.split(draw, &mut steps).is_ok()) && splitter.is_short
     }
 
@@ -483,7 +483,7 @@ impl PaymentPlan {
             step.slot = inputs.slot;
         }
         let rejection = self.rejection.or(self.resolve_reversals(&mut note.steps, inputs));
-        let mut splitter = Splitter::new(&inputs.sources, &self.creations);
+        let mut splitter = Splitter::new(&inputs.sources, &self.creations, inputs.round);
         for draw in &self.draws {
             splitter.split(draw, &mut note.steps)?;
         }

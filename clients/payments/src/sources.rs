@@ -22,6 +22,10 @@ use crate::note::NoteStep;
 use crate::plan::{ClientRejection, invalid};
 use crate::view::Effect;
 
+/// The attempts of a payment that fail if money arrives in a source that they empty or skip. Later ones leave such
+/// money there, or a steady income could starve them. They still use all that was there when the call began.
+pub const STRICT_ATTEMPTS: u32 = 3;
+
 /// How much a draw takes, in smallest units.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Demand {
@@ -78,6 +82,8 @@ pub(crate) struct Splitter<'a> {
     /// The sources that existed when they were read.
     accounts: &'a BTreeMap<AccountId, Account>,
     creations: &'a [NewAccount],
+    /// Whether it is one of the [`STRICT_ATTEMPTS`].
+    is_strict: bool,
     pub(crate) guards: Vec<Condition>,
     /// Whether the last source of an exact amount cannot pay the rest.
     pub(crate) is_short: bool,
@@ -85,8 +91,20 @@ pub(crate) struct Splitter<'a> {
 }
 
 impl<'a> Splitter<'a> {
-    pub(crate) fn new(accounts: &'a BTreeMap<AccountId, Account>, creations: &'a [NewAccount]) -> Splitter<'a> {
-        Splitter { accounts, creations, guards: Vec::new(), is_short: false, rejection: None }
+    /// A splitter for the attempt after `round` lost races.
+    pub(crate) fn new(
+        accounts: &'a BTreeMap<AccountId, Account>,
+        creations: &'a [NewAccount],
+        round: u32,
+    ) -> Splitter<'a> {
+        Splitter {
+            accounts,
+            creations,
+            is_strict: round < STRICT_ATTEMPTS,
+            guards: Vec::new(),
+            is_short: false,
+            rejection: None,
+        }
     }
 
     /// Splits one draw. It gets what the other steps leave, and those of later draws are still zero.
@@ -162,7 +180,7 @@ impl<'a> Splitter<'a> {
         // Money that arrives here meanwhile must be spent before that of later sources. Without an order to keep, it
         // simply stays, so that a steady income cannot starve a sweep.
         let is_exhausted = rest.is_some_and(|rest| amount < rest);
-        if is_exhausted && draw.steps.len() > 1 && planted!(Bug::SourceSkipped => false, else true) {
+        if is_exhausted && draw.steps.len() > 1 && planted!(Bug::SourceSkipped => false, else self.is_strict) {
             self.guard(Condition::AvailableAtMost, account, needed);
         }
         amount

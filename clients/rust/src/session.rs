@@ -294,10 +294,11 @@ impl Session {
         };
         let failed = |status| WithLevel { answer: TransactionAnswer::without_outcome(status), level_met: false };
         let mut unavailable = false;
+        let mut awaited = None;
         loop {
             match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
-                    let TransactionDone { result, replayed, replies, decision, .. } = match done.result {
+                    let TransactionDone { result, replayed, replies, decision, waited_for } = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
                             return Some(WithLevel {
                                 answer: TransactionAnswer::without_outcome(Status::Accepted),
@@ -328,6 +329,7 @@ impl Session {
                         TransferResult::Denied => return Some(failed(Status::Denied)),
                         TransferResult::Retry => {
                             unavailable = false;
+                            awaited = waited_for.or(awaited);
                             retries.retry_after_handover();
                         }
                         result => {
@@ -345,7 +347,9 @@ impl Session {
                 AttemptResult::Refused(_) => retries.retry(),
                 AttemptResult::GaveUp => {
                     let status = if unavailable { Status::Unavailable } else { retries.status() };
-                    return Some(failed(status));
+                    let answer =
+                        TransactionAnswer { waited_for: awaited, ..TransactionAnswer::without_outcome(status) };
+                    return Some(WithLevel { answer, level_met: false });
                 }
             }
         }

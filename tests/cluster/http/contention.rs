@@ -42,7 +42,8 @@ fn a_queue_is_visible_and_its_payments_commit_when_it_ends() {
     let small = one(&payer, &neighbour, "1.00");
     let patient = [name_in(1, "first"), name_in(1, "second")];
     let waiting = patient.each_ref().map(|name| send(name, small.to_string()));
-    let remark = format!("contended: account {payer} in ledger 978");
+    // The ledger's name may be in a group that is down.
+    let remark = format!("contended: account {payer} in ledger ");
     wait_until("status shows the queue", || text(&cluster.cli(&["status"]).stdout).contains(&remark));
 
     // On a busy machine, the deadline may pass before the group's answer arrives.

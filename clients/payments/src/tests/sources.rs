@@ -76,6 +76,19 @@ fn a_steady_income_starves_neither_a_sweep_nor_a_single_source() {
 }
 
 #[test]
+fn a_steady_income_only_delays_several_sources_for_a_few_attempts() {
+    let attempt = |round| {
+        sent(&plan("p", &pay("promo+cash shop 5.00"), None), |inputs| {
+            inputs.sources = wallets([300, 0, 1000]);
+            inputs.round = round;
+        })
+    };
+    assert!(!guards_hold(&attempt(crate::STRICT_ATTEMPTS - 1), [301, 0, 1000]));
+    let late = attempt(crate::STRICT_ATTEMPTS);
+    assert!(guards_hold(&late, [301, 0, 1000]) && !guards_hold(&late, [299, 0, 1000]));
+}
+
+#[test]
 fn a_sweep_reads_again_if_the_funds_it_read_are_gone() {
     let mut loser = payer("s", pay("bob bank sweep"), [euros(), balance(500, Rule::NoOverdraft)]);
     let mut overdrawn = account("bob", Rule::NoOverdraft, 499, 0).unwrap();

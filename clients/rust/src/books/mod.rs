@@ -59,6 +59,7 @@ mod ledgers;
 mod lists;
 mod pay;
 mod periods;
+mod races;
 mod reports;
 mod statements;
 
@@ -112,6 +113,7 @@ pub struct Books {
     /// The same for payments without a response. Those of a group that is down keep their permits until their
     /// deadlines, so they must not share them with the conflicts of healthy groups.
     unanswered: Arc<Semaphore>,
+    turns: Arc<races::Turns>,
 }
 
 impl Books {
@@ -123,6 +125,7 @@ impl Books {
             time_zones: Arc::default(),
             conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
             unanswered: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)),
+            turns: Arc::default(),
         }
     }
 

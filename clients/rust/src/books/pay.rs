@@ -13,6 +13,7 @@ use drachma_protocol::model::{RecordReply, Subject, Transaction, TxnName};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep};
 
+use super::races::Races;
 use super::{
     AccountRef, Books, CallDeadline, Cancellation, Code, Date, Details, Error, LedgerRef, Line, Payment, Receipt,
 };
@@ -36,13 +37,15 @@ struct Driver<'a> {
     backoff: Backoff,
     /// Held while the call has the record of a conflict in memory.
     conflict_permit: Option<SemaphorePermit<'a>>,
-    /// The account or key for which the last transaction has waited in vain.
+    /// The last account or key for which it has waited in vain, or lost a race.
     waited_for: Option<String>,
+    /// `None` until it has read accounts, so that a common payment stays small.
+    races: Option<Box<Races>>,
 }
 
 impl<'a> Driver<'a> {
     fn new(books: &'a Books, until: CallDeadline) -> Driver<'a> {
-        Driver { books, until, backoff: Backoff::for_moves(), conflict_permit: None, waited_for: None }
+        Driver { books, until, backoff: Backoff::for_moves(), conflict_permit: None, waited_for: None, races: None }
     }
 
     async fn answer(&mut self, question: DriverRequest<'_>) -> Result<DriverResponse, Error> {
@@ -62,14 +65,20 @@ impl<'a> Driver<'a> {
                     }
                 };
                 // A guard that has failed may hold again when a delayed copy arrives.
-                if matches!(done.status, Status::IdConflict(_)) && !transaction.guards().is_empty() {
+                let has_lost_race = matches!(done.status, Status::IdConflict(_)) && !transaction.guards().is_empty();
+                if has_lost_race {
                     recording.end_transaction(&TransactionAnswer::without_outcome(Status::Unknown));
                 } else {
                     recording.end_transaction(&done);
                 }
                 let TransactionAnswer { status, replayed, decision, waited_for, .. } = done;
-                let awaited = waited_for.and_then(|index| transaction.subjects().nth(index as usize));
-                self.waited_for = awaited.map(|subject| self.describe(subject, transaction));
+                let awaited = match &mut self.races {
+                    Some(races) if has_lost_race => races.on_lost().map(Subject::Account),
+                    _ => waited_for.and_then(|index| transaction.subjects().nth(index as usize)),
+                };
+                if let Some(subject) = awaited {
+                    self.waited_for = Some(self.describe(subject, transaction));
+                }
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
                 }
@@ -82,7 +91,9 @@ impl<'a> Driver<'a> {
                 DriverResponse::Record(Box::pin(self.record(name)).await?)
             }
             DriverRequest::Accounts(ids) => {
-                DriverResponse::Accounts(Box::pin(self.books.read_accounts(&ids, until)).await?)
+                let found = Box::pin(self.books.read_accounts(&ids, until)).await?;
+                self.races.get_or_insert_default().on_read(&found);
+                DriverResponse::Accounts(found)
             }
             DriverRequest::Outcomes(ids) => {
                 DriverResponse::Outcomes(Box::pin(client.outcomes(&ids, until.left())).await?)
@@ -97,7 +108,13 @@ impl<'a> Driver<'a> {
             DriverRequest::Pause if until.has_passed() => return Err(Status::Unknown.into()),
             DriverRequest::Pause => {
                 self.conflict_permit = None;
-                Box::pin(single::pause(&mut self.backoff, until.0)).await;
+                let has_waited = match &mut self.races {
+                    Some(races) => Box::pin(races.take_turn(&self.books.turns, until.0)).await,
+                    None => false,
+                };
+                if !has_waited {
+                    Box::pin(single::pause(&mut self.backoff, until.0)).await;
+                }
                 DriverResponse::Paused(random() as u32)
             }
         })

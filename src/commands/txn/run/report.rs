@@ -123,7 +123,8 @@ fn describe_result(result: &Result<Receipt, Error>) -> String {
         Err(Error::Rejected(receipt)) => receipt,
         Err(error @ Error::Refused(_)) => return format!("refused: {error}"),
         Err(error @ Error::Conflict(_)) => return format!("conflict: {error}"),
-        Err(Error::Unknown(_) | Error::Contended(_)) => return "unknown".to_owned(),
+        Err(Error::Unknown(_)) => return "unknown".to_owned(),
+        Err(Error::Contended(subject)) => return format!("unknown: it waited for {subject}"),
     };
     let mut text = match receipt.outcome {
         Decided::Committed => "committed".to_owned(),

@@ -9,9 +9,9 @@
 //!
 //! It shares no code with the ledger or the verifier of backups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_payments::{Leg, Quantity};
+use drachma_payments::{Leg, Quantity, STRICT_ATTEMPTS};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
     Account, AppliedUpdate, ChangeContent, Flags, Freeze, Operation, Outcome, PendingState, PlaceHold, Reason, Record,
@@ -104,6 +104,9 @@ pub(super) struct AccountHistories<'a> {
     call_times: BTreeMap<TransferId, CallTimes>,
     /// The transfers of the first request under each name. Those of its rivals differ only in their amounts.
     legs: BTreeMap<TransferId, &'a [Leg]>,
+    /// The names that have lost so many races that they may leave new money in a source. The checker `payments` still
+    /// compares their amounts with what they have read.
+    relaxed: BTreeSet<TransferId>,
     stages: BTreeMap<AccountId, Vec<Stage>>,
     records: Vec<(Record, CallTimes)>,
 }
@@ -122,7 +125,9 @@ impl<'a> AccountHistories<'a> {
             let ShopRequest::Pay(payment) = &call.request else { continue };
             legs.entry(call.name.id()).or_insert(&payment.transfers[..]);
         }
-        AccountHistories { history, call_times, legs, stages: BTreeMap::new(), records: Vec::new() }
+        let relaxed = history.calls.iter().filter(|call| call.read.len() > STRICT_ATTEMPTS as usize);
+        let relaxed = relaxed.map(|call| call.name.id()).collect();
+        AccountHistories { history, call_times, legs, relaxed, stages: BTreeMap::new(), records: Vec::new() }
     }
 
     /// Records a transaction, with the accounts that it has changed.
@@ -134,7 +139,7 @@ impl<'a> AccountHistories<'a> {
             self.stages.entry(account.id).or_default().push(stage);
         }
         for leg in self.legs.get(&txn.id).copied().unwrap_or_default() {
-            self.check_sources(leg, rows)?;
+            self.check_sources(txn.id, leg, rows)?;
         }
         let records = rows
             .iter()
@@ -144,7 +149,7 @@ impl<'a> AccountHistories<'a> {
     }
 
     /// Checks the state in which the last transaction has left the sources of one of its transfers.
-    fn check_sources(&self, leg: &Leg, rows: &[ChangeContent]) -> Verdict {
+    fn check_sources(&self, id: TransferId, leg: &Leg, rows: &[ChangeContent]) -> Verdict {
         let has_paid = |source: &AccountId| {
             let mut transfers = rows.iter().filter_map(ChangeContent::transfer_and_sides);
             transfers.any(|(transfer, _)| (transfer.debit, transfer.credit) == (*source, leg.to.id(LEDGER)))
@@ -160,7 +165,7 @@ impl<'a> AccountHistories<'a> {
                 return Err(format!("a source gives more than is available, and is left as {account:?}"));
             }
             let is_skipped = leg.amount != Quantity::Sweep && later.iter().any(has_paid);
-            if is_skipped && total_debits(account) < account.credits_posted {
+            if is_skipped && !self.relaxed.contains(&id) && total_debits(account) < account.credits_posted {
                 return Err(format!("a later source pays, although {account:?} is not empty"));
             }
         }
