@@ -83,8 +83,8 @@ fn a_steady_income_only_delays_several_sources_for_a_few_attempts() {
             inputs.round = round;
         })
     };
-    assert!(!guards_hold(&attempt(crate::STRICT_ATTEMPTS - 1), [301, 0, 1000]));
-    let late = attempt(crate::STRICT_ATTEMPTS);
+    assert!(!guards_hold(&attempt(STRICT_ATTEMPTS - 1), [301, 0, 1000]));
+    let late = attempt(STRICT_ATTEMPTS);
     assert!(guards_hold(&late, [301, 0, 1000]) && !guards_hold(&late, [299, 0, 1000]));
 }
 

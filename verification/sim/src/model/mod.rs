@@ -133,7 +133,7 @@ pub struct Options {
     /// transfer may differ from an earlier one. `commit` only.
     pub late_account: bool,
     /// Whether that account is locked at first, and unlocked at any time: a refusal that leaves no outcome. In
-    /// `bundles`, the first transaction waits for it instead.
+    /// `bundles`, the account of the hold is locked instead, and the hold waits for it.
     pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer or transaction. Not `paxos`.
     pub cancels: u8,

@@ -11,7 +11,7 @@ use drachma_protocol::message::command::{Command, Verdict};
 use drachma_protocol::message::step_batch::StepBatchReply;
 use drachma_protocol::model::{Operation, Outcome, PlaceHold, Reason, Transaction, Transfer, TxnName};
 
-use super::node::{Answer, GROUPS, transfer};
+use super::node::{Answer, CLOSING, GROUPS, transfer};
 use super::{CommitModel, State, VOTES_ARE_APPLIED};
 use crate::model::Options;
 use crate::model::explore::Sometimes;
@@ -102,11 +102,17 @@ pub(super) fn always(model: &CommitModel) -> Vec<Property<CommitModel>> {
 }
 
 /// Once nothing is in flight, the hold has committed in both its groups, whatever has become of the payment and the
-/// third group. Only a lost message or a failover takes a timer to repair, and only a timer ends the hold early.
+/// third group. While the hold waits for its account, the payment has committed instead, if it can. Only a lost message
+/// or a failover takes a timer to repair, and only a timer ends the hold early.
 fn ends_alone(state: &State) -> bool {
     let is_undisturbed = (state.usage.drops, state.usage.failures, state.usage.timers) == (0, 0, 0);
     let is_due = is_undisturbed && state.is_quiet() && state.clients.get(HOLD).is_some_and(|client| client.sends > 0);
-    !is_due || PARTICIPANTS[HOLD].iter().all(|group| state.has_committed(*group, HOLD))
+    let has_committed = |number: usize| PARTICIPANTS[number].iter().all(|group| state.has_committed(*group, number));
+    let is_locked = || state.groups[1].applied.ledger.view().in_doubt().iter().any(|held| held.txn.id == CLOSING);
+    if is_due && is_locked() {
+        return state.usage.lost || state.usage.cancels > 0 || has_committed(PAYMENT);
+    }
+    !is_due || has_committed(HOLD)
 }
 
 /// No commit has an earlier date or a lower timestamp than a vote for it. All its participants still hold it in the

@@ -70,14 +70,19 @@ pub(super) fn create_account() -> Command {
     Command::client(command(CommandKind::CreateAccounts, to_vec(&vec![account])), Grant::UNRESTRICTED)
 }
 
+/// The id of the transaction of [`closing`].
+pub(super) const CLOSING: TransferId = TransferId(99);
+
 /// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no
-/// leader of the model, so its home presumes that abort, too.
+/// leader of the model, so its home presumes that abort, too. With three groups it closes the hold's account instead,
+/// because a first attempt only waits in its highest group.
 pub(super) fn closing(setup: Setup) -> [Command; 2] {
-    let id = TransferId(99);
     let map = setup.map();
-    let other = Transfer { id: TransferId(0), debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
-    let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
-    let action = Action::from(Transaction::new(id, Vec::new(), operations));
+    let (closed, credit) =
+        if setup.general { (AccountId(4), AccountId(3)) } else { (transfer(0).credit, AccountId(4)) };
+    let other = Transfer { id: TransferId(0), debit: AccountId(2), credit, ..transfer(0) };
+    let operations = vec![Operation::Transfer(other), Operation::Close(closed)];
+    let action = Action::from(Transaction::new(CLOSING, Vec::new(), operations));
     let attempt = Attempt { generation: ShardGeneration(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
     let txn = action.txn(&map);
     let participants = action.participants(&map);
