@@ -63,6 +63,10 @@ pub struct ServingCoordinator {
     pub(super) backlog: VecDeque<(RequestItem, Action)>,
     pub(super) txns: Txns,
     pub(super) queues: Queues,
+    // Transactions that were blocked, and ran out of time or room. When their clients repeat them, they begin with an
+    // ordered attempt. Otherwise their first attempts, all in vain, could keep the highest group from those whose turn
+    // has come.
+    contended: BTreeSet<TxnId>,
     timers: BTreeSet<(Time, TxnId)>,
     pub(super) decisions: Decisions,
     pub(super) bundles: CoordinatorBundles,
@@ -83,7 +87,7 @@ pub(super) struct Txn {
     pub(super) encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
-    // Whether its attempts ask the groups in ascending order, as all but the first do.
+    // Whether its attempts ask the groups in ascending order, as those of every retry do.
     pub(super) is_ordered: bool,
     pub(super) participants: Participants,
     pub(super) waiters: Waiters,
@@ -180,8 +184,8 @@ impl ServingCoordinator {
         let encoded = EncodedAction::from(action.clone());
         // Without a request, it is the coordinator's own work.
         let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.grant(*waiter).clone());
-        let txn =
-            Txn { action, encoded, by, is_ordered: false, participants, waiters, tries: 0, due: None, current: None };
+        let is_ordered = self.contended.remove(&id);
+        let txn = Txn { action, encoded, by, is_ordered, participants, waiters, tries: 0, due: None, current: None };
         assert!(
             self.txns.insert(id, Box::new(txn)).is_none(),
             "a transaction is begun once; further requests are attached"
@@ -320,7 +324,15 @@ impl ServingCoordinator {
 
     // Responds to the clients of an aborted attempt, or begins another one.
     fn on_aborted(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
-        let is_expiry = self.txns.get(&id).is_some_and(|txn| matches!(txn.action, Action::Expire(_)));
+        let Some(txn) = self.txns.get(&id) else { return };
+        let is_expiry = matches!(txn.action, Action::Expire(_));
+        let is_over = ended.cause() == AbortCause::Busy || ended.given_up;
+        if is_over && (txn.is_ordered || ended.votes.contains(&Some(VoteKind::Blocked))) {
+            if self.contended.len() >= cx.shared.limits.in_progress {
+                self.contended.pop_first();
+            }
+            self.contended.insert(id);
+        }
         let done = match ended.cause() {
             AbortCause::Denied => TransferResult::Denied.into(),
             AbortCause::Moved => TransferResult::Moved.into(),
