@@ -24,6 +24,7 @@ use super::batch_files::BatchFiles;
 use super::dates::{DateBounds, DateTree};
 use super::effort;
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile, reads};
+use super::pack::Packing;
 
 pub(crate) const MAX_RUN_ROWS: usize = 4096;
 /// The bits of an index entry with the row's number in its run.
@@ -427,7 +428,7 @@ impl FlushedAttributes {
             for attribute in attributes {
                 page.extend_from_slice(&attribute.to_be_bytes());
             }
-            writer.push(&page)?;
+            writer.push(&page, Packing::Entries)?;
         }
         let fences: Vec<u64> = attributes.chunks(ENTRIES_PER_PAGE).map(|attributes| attributes[0]).collect();
         let pages = writer.finish(&(fences.clone(), dates))?;

@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 /// Examining a row of the history, in nanoseconds.
 pub const ROW: usize = 500;
-/// Reading, checking and decompressing a page of a file, in nanoseconds.
+/// Reading, checking and unpacking a page of a file, in nanoseconds.
 pub(super) const PAGE: usize = 10_000;
 
 thread_local! {

@@ -7,8 +7,8 @@
 //! The eight bytes after it say where it begins, so a file can be reopened given only its number. In every version of
 //! the format, the index begins with its checksum and the version, in two bytes.
 //!
-//! Pages are compressed with LZ4, except in the files of new raw transfers, where that would be a large part of their
-//! cost.
+//! Files are *compressed*, which means that their pages are [packed](mod@super::pack), except for those of new raw
+//! transfers, where that would be a large part of their cost.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +24,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::copy::CopyStore;
 use super::effort;
+use super::pack::{Packing, pack, unpack};
 
 /// Storage for the rows that a ledger does not keep in memory.
 pub trait RowDevice {
@@ -162,7 +163,7 @@ impl RowFile for MemoryFile {
 }
 
 /// The version of this format, including that of the rows and the hashes in the indexes.
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 const CHECKSUM_BYTES: usize = 8;
 /// The size of the checksum and the version with which an index begins.
@@ -220,7 +221,7 @@ pub(crate) fn reads() -> usize {
 #[derive(Clone)]
 pub(super) struct Page {
     buffer: Arc<Vec<u8>>,
-    /// The content begins after the checksum, unless it was decompressed into a buffer of its own.
+    /// The content begins after the checksum, unless it was unpacked into a buffer of its own.
     start: usize,
 }
 
@@ -319,7 +320,10 @@ impl PagedFile {
         let index = read_index(&*file).or_else(|| read_index(&*file));
         let size = file.size();
         let index = index?;
-        let (ends, is_compressed, footer) = from_stored(&index[INDEX_HEAD..]).ok()?;
+        let (ends, is_compressed, footer): (Vec<u64>, _, _) = from_stored(&index[INDEX_HEAD..]).ok()?;
+        if !ends.is_sorted() || ends.last().is_some_and(|end| *end > size) {
+            return None;
+        }
         let pages = PagedFile::new(file, ends, size, is_compressed);
         Some((pages, footer))
     }
@@ -496,12 +500,9 @@ impl PagedFile {
         if !read(start, &mut bytes) {
             return None;
         }
-        let (head, content) = bytes.split_at(CHECKSUM_BYTES);
-        if head != checksum(&*self.file, number, content) {
-            return None;
-        }
+        let content = checked_content(self.file.number(), number, &bytes)?;
         if self.is_compressed {
-            Some(Page { buffer: Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), start: 0 })
+            Some(Page { buffer: Arc::new(unpack(content)?), start: 0 })
         } else {
             Some(Page { buffer: Arc::new(bytes), start: CHECKSUM_BYTES })
         }
@@ -531,7 +532,7 @@ fn read_index(file: &dyn RowFile) -> Option<Vec<u8>> {
         return None;
     }
     Some(read_range(file, start..end))
-        .filter(|index| may_be_index(index) && is_intact(file.number(), INDEX_PAGE, index))
+        .filter(|index| may_be_index(index) && checked_content(file.number(), INDEX_PAGE, index).is_some())
 }
 
 /// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged,
@@ -551,8 +552,14 @@ fn seed(file: u64, page: usize) -> u64 {
     file.wrapping_add(page as u64)
 }
 
-fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    xxh3_64_with_seed(content, seed(file.number(), page)).to_be_bytes()
+fn checksum(file: u64, page: usize, content: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    xxh3_64_with_seed(content, seed(file, page)).to_be_bytes()
+}
+
+/// The bytes after the checksum of a stored page, if that is right for this page of the file with this number.
+fn checked_content(file: u64, page: usize, bytes: &[u8]) -> Option<&[u8]> {
+    let (head, content) = bytes.split_first_chunk()?;
+    (*head == checksum(file, page, content)).then_some(content)
 }
 
 pub(super) struct PageWriter<'a, D: RowDevice> {
@@ -586,15 +593,21 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
 
     /// Appends a hole: a page with a wrong checksum, which earlier versions take for damage, too.
     pub(super) fn push_hole(&mut self) {
-        self.buffer.extend(checksum(&self.file, self.ends.len(), &[]).map(|byte| !byte));
+        self.buffer.extend(checksum(self.file.number(), self.ends.len(), &[]).map(|byte| !byte));
         self.ends.push(self.written + self.buffer.len() as u64);
     }
 
-    pub(super) fn push(&mut self, content: &[u8]) -> Result<(), D::Error> {
-        let compressed = self.is_compressed.then(|| lz4_flex::block::compress_prepend_size(content));
-        let content = compressed.as_deref().unwrap_or(content);
-        self.buffer.extend_from_slice(&checksum(&self.file, self.ends.len(), content));
-        self.buffer.extend_from_slice(content);
+    /// Appends a page. `packing` only matters in a compressed file.
+    pub(super) fn push(&mut self, page: &[u8], packing: Packing) -> Result<(), D::Error> {
+        let start = self.buffer.len();
+        self.buffer.extend([0; CHECKSUM_BYTES]);
+        if self.is_compressed {
+            pack(page, packing, &mut self.buffer);
+        } else {
+            self.buffer.extend_from_slice(page);
+        }
+        let (head, content) = self.buffer[start..].split_at_mut(CHECKSUM_BYTES);
+        head.copy_from_slice(&checksum(self.file.number(), self.ends.len(), content));
         self.ends.push(self.written + self.buffer.len() as u64);
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.flush() } else { Ok(()) }
     }
@@ -617,7 +630,7 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
         self.is_compressed.encode(&mut self.buffer);
         footer.encode(&mut self.buffer);
         let (head, content) = self.buffer[at..].split_at_mut(CHECKSUM_BYTES);
-        head.copy_from_slice(&checksum(&self.file, INDEX_PAGE, content));
+        head.copy_from_slice(&checksum(self.file.number(), INDEX_PAGE, content));
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
@@ -626,24 +639,18 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
     }
 }
 
-/// Whether `bytes` are this page of the file with this number, including its checksum.
-pub(crate) fn is_intact(number: u64, page: usize, bytes: &[u8]) -> bool {
-    let file = MemoryFile { number, bytes: Vec::new() };
-    bytes.split_at_checked(CHECKSUM_BYTES).is_some_and(|(head, content)| head == checksum(&file, page, content))
-}
-
 /// Reads a file, and returns whether its index and all its pages are intact.
 pub fn is_whole(file: &dyn RowFile) -> bool {
-    let read_ends = || page_ends(file.number(), find_index(file)?.start, &read_index(file)?);
-    let Some(ends) = read_ends() else { return false };
+    let read_table = || PageTable::from_index(file.number(), find_index(file)?.start, &read_index(file)?);
+    let Some(table) = read_table() else { return false };
     let mut start = 0;
     let mut page = 0;
     // Many pages in each read, because a read opens the file.
-    for ends in ends.chunks(64) {
+    for ends in table.ends.chunks(64) {
         let first = start;
         let bytes = read_range(file, first..ends[ends.len() - 1]);
         for end in ends {
-            if !is_intact(file.number(), page, &bytes[(start - first) as usize..(end - first) as usize]) {
+            if !table.is_intact(page, &bytes[(start - first) as usize..(end - first) as usize]) {
                 return false;
             }
             start = *end;
@@ -659,12 +666,41 @@ pub(crate) fn may_be_index(bytes: &[u8]) -> bool {
     rest.is_some_and(|rest| Reader::new(rest).array_of(3).is_ok())
 }
 
-/// The ends of a file's pages, from its `index`, which begins at `start`; `None` if that is damaged.
-pub(crate) fn page_ends(number: u64, start: u64, index: &[u8]) -> Option<Vec<u64>> {
-    let is_valid = is_intact(number, INDEX_PAGE, index) && may_be_index(index);
-    let mut reader = Reader::stored(index.get(INDEX_HEAD..).filter(|_| is_valid)?);
-    let ends = reader.array_len().and_then(|_| Vec::<u64>::decode(&mut reader)).ok()?;
-    (ends.is_sorted() && ends.last().copied().unwrap_or_default() == start).then_some(ends)
+/// The part of a file's index that is needed to verify its pages.
+#[derive(Clone, Debug)]
+pub(crate) struct PageTable {
+    file: u64,
+    /// The offset after each page.
+    pub(crate) ends: Vec<u64>,
+    is_compressed: bool,
+}
+
+impl PageTable {
+    /// Reads the `index` of the file with this number, which begins at `start`; `None` if it is damaged.
+    pub(crate) fn from_index(file: u64, start: u64, index: &[u8]) -> Option<PageTable> {
+        checked_content(file, INDEX_PAGE, index).filter(|_| may_be_index(index))?;
+        let mut reader = Reader::stored(&index[INDEX_HEAD..]);
+        let ends = reader.array_len().and_then(|_| Vec::<u64>::decode(&mut reader)).ok()?;
+        let is_compressed = bool::decode(&mut reader).ok()?;
+        let is_valid = ends.is_sorted() && ends.last().copied().unwrap_or_default() == start;
+        is_valid.then_some(PageTable { file, ends, is_compressed })
+    }
+
+    /// Whether `bytes` are this page, including its checksum. A packed page must also unpack to what was written, or a
+    /// reader would find the hole only when it needs the rows.
+    pub(crate) fn is_intact(&self, page: usize, bytes: &[u8]) -> bool {
+        checked_content(self.file, page, bytes).is_some_and(|content| !self.is_compressed || unpack(content).is_some())
+    }
+}
+
+/// Makes a page of a compressed file contradict the checksum of its unpacked bytes, as with a faulty later build. The
+/// checksum of its stored bytes is right. `range` is its place in the file.
+#[cfg(test)]
+pub(super) fn make_page_unpack_wrongly(file: &mut MemoryFile, page: usize, range: Range<usize>) {
+    let (head, content) = file.bytes[range].split_at_mut(CHECKSUM_BYTES);
+    // The content begins with the checksum of the unpacked page.
+    content[0] ^= 1;
+    head.copy_from_slice(&checksum(file.number, page, content));
 }
 
 #[cfg(test)]
@@ -675,7 +711,7 @@ mod tests {
         let mut device = MemoryDevice::default();
         let mut writer = PageWriter::new(&mut device, is_compressed).unwrap();
         for page in pages {
-            writer.push(page).unwrap();
+            writer.push(page, Packing::Plain).unwrap();
         }
         writer.finish(&7u64).unwrap()
     }
@@ -729,7 +765,8 @@ mod tests {
         for size in [0, WRITE_BUFFER_BYTES - 1, WRITE_BUFFER_BYTES, 2 * WRITE_BUFFER_BYTES + 1] {
             let mut file = MemoryFile { number: 5, bytes: Vec::new() };
             let content = [&9u16.to_be_bytes()[..], &vec![7; size]].concat();
-            file.bytes = [&b"page"[..], &checksum(&file, INDEX_PAGE, &content), &content, &4u64.to_be_bytes()].concat();
+            file.bytes =
+                [&b"page"[..], &checksum(file.number, INDEX_PAGE, &content), &content, &4u64.to_be_bytes()].concat();
             assert_eq!(other_version(&InSteps(file.clone())), Some(9), "{size} bytes");
             file.bytes[4 + CHECKSUM_BYTES + content.len() - 1] ^= 1;
             assert_eq!(other_version(&InSteps(file)), None, "{size} bytes");
@@ -743,9 +780,8 @@ mod tests {
         let file = pages.file();
         let start = *pages.ends().last().unwrap();
         assert!(PagedFile::open::<u64>(file.clone()).is_some_and(|(again, _)| again.ends() == pages.ends()));
-        assert!(
-            page_ends(file.number(), start, &read_index(&**file).unwrap()).is_some_and(|ends| ends == pages.ends())
-        );
+        let table = PageTable::from_index(file.number(), start, &read_index(&**file).unwrap());
+        assert!(table.is_some_and(|table| table.ends == pages.ends()));
     }
 
     #[test]
@@ -791,7 +827,7 @@ mod tests {
         let pages = written(&[], false);
         let mut file = MemoryFile { number: 1, bytes: read_range(&**pages.file(), 0..pages.bytes()) };
         file.bytes[INDEX_HEAD - 1] = 1;
-        let sum = checksum(&file, INDEX_PAGE, &file.bytes[CHECKSUM_BYTES..file.bytes.len() - size_of::<u64>()]);
+        let sum = checksum(file.number, INDEX_PAGE, &file.bytes[CHECKSUM_BYTES..file.bytes.len() - size_of::<u64>()]);
         file.bytes[..CHECKSUM_BYTES].copy_from_slice(&sum);
         assert_eq!(other_version(&file), Some(1));
         assert!(PagedFile::open::<u64>(Arc::new(file)).is_none());
@@ -799,7 +835,6 @@ mod tests {
 
     #[test]
     fn checksums_never_change() {
-        let file = MemoryFile { number: 5, bytes: Vec::new() };
-        assert_eq!(u64::from_be_bytes(checksum(&file, 2, b"page")), 0x9917_a51d_7fd2_c667);
+        assert_eq!(u64::from_be_bytes(checksum(5, 2, b"page")), 0x9917_a51d_7fd2_c667);
     }
 }

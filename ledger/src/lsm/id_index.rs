@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::bloom::{BloomFilter, Probe};
 use super::file::{PageWriter, PagedFile, RowDevice, RowFile};
 use super::gc::{PositionSet, is_worth_rewriting};
+use super::pack::Packing;
 use super::sorted_ids::{IdEntry, MergedIds, PackedIds};
 use super::{Job, PageRef, PinnedPages, Runnable, StorageTask, TaskKind};
 use crate::collections::index::HashIndex;
@@ -105,7 +106,7 @@ impl IdRun {
             filter.add_all(&hashes);
             fences.push(page[0].0);
             len += page.len();
-            writer.push(PackedIds::from_sorted(page).as_bytes())
+            writer.push(PackedIds::from_sorted(page).as_bytes(), Packing::Plain)
         };
 
         let mut page: Vec<IdEntry> = Vec::new();

@@ -6,9 +6,9 @@
 //! remain, and the snapshot contains the other rows.
 //!
 //! [`row_log`] stores the rows. [`attribute_index`] finds them by attribute, [`id_index`] by the id whose outcome they
-//! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, and [`task`] has the work
-//! that runs in the background. Garbage collection ([`gc`]) replaces rows that are no longer needed by gaps, so that
-//! positions never change.
+//! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, [`mod@pack`] shrinks their
+//! pages, and [`task`] has the work that runs in the background. Garbage collection ([`gc`]) replaces rows that are no
+//! longer needed by gaps, so that positions never change.
 //!
 //! A page that cannot be read is a *hole*. [`repair`] fills it with the rows of other replicas, and [`rebuild`] writes
 //! damaged indexes again.
@@ -23,6 +23,7 @@ pub mod file;
 pub mod gc;
 pub(crate) mod id_index;
 mod job;
+pub mod pack;
 pub(crate) mod rebuild;
 pub mod repair;
 pub(crate) mod row_log;

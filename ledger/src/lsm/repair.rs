@@ -4,6 +4,8 @@
 //! a chunk carries the sums of all its removed rows, so the pages of different replicas only fit together if none of
 //! them has a gap. Otherwise the chunk must come whole from one replica.
 //!
+//! Replicas exchange unpacked pages, so they need not agree on how to pack them.
+//!
 //! A repair writes a new file, because the last snapshot shares the old one. After a crash the replica applies entries
 //! again that may need rows which are gaps now.
 
@@ -17,6 +19,7 @@ use drachma_protocol::wire::codec::{Decode, Encode, from_slice};
 
 use super::attribute_index::Indexed;
 use super::file::{PageWriter, PagedFile, RowDevice};
+use super::pack::Packing;
 use super::row_log::{NIL, ROWS_PER_PAGE, RowLog, RowOrGap, StoredRows, encode_page, row_of_page};
 use super::{CHUNKS_PER_BATCH, Job, Runnable, ScanResult, StorageTask, TaskKind, TaskPriority};
 
@@ -203,7 +206,7 @@ impl FileRepair {
         let mut writer = PageWriter::for_repair(device, is_compressed)?;
         for page in &self.pages {
             match page {
-                Some(page) => writer.push(page)?,
+                Some(page) => writer.push(page, Packing::Columns)?,
                 None => writer.push_hole(),
             }
         }

@@ -19,6 +19,7 @@ use super::batch_files::BatchFiles;
 use super::file::{Page, PageWriter, PagedFile, RowDevice, RowFile, other_version};
 use super::gc::GcPass;
 use super::id_index::{Candidates, IdIndex, IdRun};
+use super::pack::Packing;
 use super::rebuild::RebuildState;
 use super::sorted_ids::PackedIds;
 use super::{
@@ -163,7 +164,7 @@ pub(super) fn write_rows<D: RowDevice>(
         rows.extend(remaining.by_ref().take(ROWS_PER_PAGE));
         page.clear();
         encode_page(rows.iter().copied(), &mut page);
-        writer.push(&page)?;
+        writer.push(&page, Packing::Columns)?;
     }
     Ok(Arc::new(writer.finish(&first)?))
 }

@@ -1,8 +1,9 @@
 //! Sorts, packs and merges the entries of the [id index](super::id_index).
 //!
-//! An entry has three numbers: the id, its account and the position of its row. In a packed list, each takes as many
-//! bytes as the greatest of its kind, in little-endian order. So all entries have one size, and a list can be searched
-//! without unpacking it. A trailer begins with the three widths.
+//! An entry has three numbers: the id, its account and the position of its row. In a packed list, each takes its
+//! lowest bytes, in little-endian order, up to the highest one that differs among the numbers of its kind. So all
+//! entries have one size, and a list can be searched without unpacking it. A trailer has one entry's numbers in full,
+//! which give the other bytes, and then the three widths.
 
 use std::hint::select_unpredictable;
 use std::ops::{Deref, Range};
@@ -12,8 +13,10 @@ use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 /// An id, and the position of the row with its outcome.
 pub(super) type IdEntry = (TxnId, u64);
 
-/// The size of the widest number, and that of the trailer. So any number can be read and written as a whole word.
+/// The size of the widest number.
 const WORD: usize = size_of::<u128>();
+/// The size of the trailer. It is more than a word, so any number can be read and written as a whole word.
+const TRAILER: usize = 3 * WORD + 3;
 
 fn numbers((txn, position): &IdEntry) -> [u128; 3] {
     [txn.id.0, txn.first.0, u128::from(*position)]
@@ -24,6 +27,8 @@ fn numbers((txn, position): &IdEntry) -> [u128; 3] {
 pub(super) struct PackedIds<B = Vec<u8>> {
     bytes: B,
     widths: [usize; 3],
+    /// The numbers of any entry.
+    sample: [u128; 3],
     len: usize,
 }
 
@@ -50,15 +55,16 @@ impl PackedIds {
     }
 
     fn pack(entries: &[IdEntry], order: impl Iterator<Item = usize>) -> PackedIds {
-        let mut used_bits = [1u128; 3];
+        let sample = entries.first().map(numbers).unwrap_or_default();
+        let mut differing = [1u128; 3];
         for entry in entries {
-            for (bits, number) in used_bits.iter_mut().zip(numbers(entry)) {
-                *bits |= number;
+            for (kind, number) in numbers(entry).into_iter().enumerate() {
+                differing[kind] |= number ^ sample[kind];
             }
         }
-        let widths = used_bits.map(|bits| (bits.ilog2() / u8::BITS) as usize + 1);
+        let widths = differing.map(|bits| (bits.ilog2() / u8::BITS) as usize + 1);
 
-        let mut bytes = vec![0; entries.len() * widths.iter().sum::<usize>() + WORD];
+        let mut bytes = vec![0; entries.len() * widths.iter().sum::<usize>() + TRAILER];
         let mut offset = 0;
         for index in order {
             for (number, width) in numbers(&entries[index]).iter().zip(&widths) {
@@ -66,18 +72,22 @@ impl PackedIds {
                 offset += width;
             }
         }
-        bytes[offset..][..widths.len()].copy_from_slice(&widths.map(|width| width as u8));
-        PackedIds { bytes, widths, len: entries.len() }
+        bytes.truncate(offset);
+        bytes.extend_from_slice(sample.map(u128::to_le_bytes).as_flattened());
+        bytes.extend(widths.map(|width| width as u8));
+        PackedIds { bytes, widths, sample, len: entries.len() }
     }
 }
 
 impl<B: Deref<Target = [u8]>> PackedIds<B> {
     /// The list with these [bytes](PackedIds::as_bytes), whose checksum has been verified.
     pub(super) fn from_bytes(bytes: B) -> PackedIds<B> {
-        let (entries, trailer) = bytes.split_last_chunk::<WORD>().expect("a list of ids has a trailer");
-        let widths = [trailer[0], trailer[1], trailer[2]].map(usize::from);
+        let (entries, trailer) = bytes.split_last_chunk::<TRAILER>().expect("a list of ids has a trailer");
+        let (words, widths) = trailer.as_chunks();
+        let sample = [words[0], words[1], words[2]].map(u128::from_le_bytes);
+        let widths = [widths[0], widths[1], widths[2]].map(usize::from);
         let len = entries.len() / widths.iter().sum::<usize>();
-        PackedIds { bytes, widths, len }
+        PackedIds { bytes, widths, sample, len }
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -116,14 +126,17 @@ impl<B: Deref<Target = [u8]>> PackedIds<B> {
     fn reader(&self) -> impl Fn(usize) -> IdEntry {
         let bytes = self.as_bytes();
         let [id_width, account_width, position_width] = self.widths;
-        let [id_mask, account_mask, position_mask] =
-            self.widths.map(|width| !u128::MAX.unbounded_shl(width as u32 * u8::BITS));
-        let word = move |at: usize| u128::from_le_bytes(*bytes[at..].first_chunk().expect("the trailer follows"));
+        let masks = self.widths.map(|width| !u128::MAX.unbounded_shl(width as u32 * u8::BITS));
+        let sample = self.sample;
+        let number = move |kind: usize, at: usize| {
+            let word = u128::from_le_bytes(*bytes[at..].first_chunk().expect("the trailer follows"));
+            word & masks[kind] | sample[kind] & !masks[kind]
+        };
         move |index| {
             let start = index * (id_width + account_width + position_width);
-            let id = TransferId(word(start) & id_mask);
-            let first = AccountId(word(start + id_width) & account_mask);
-            (TxnId { id, first }, (word(start + id_width + account_width) & position_mask) as u64)
+            let id = TransferId(number(0, start));
+            let first = AccountId(number(1, start + id_width));
+            (TxnId { id, first }, number(2, start + id_width + account_width) as u64)
         }
     }
 }
@@ -244,8 +257,9 @@ mod tests {
 
     #[test]
     fn stored_pages_never_change() {
-        let page = PackedIds::from_sorted(&[entry(1, 0, 0x03_0405), entry(0x0102, 0, 6)]);
-        let expected = [&[1, 0, 0, 5, 4, 3][..], &[2, 1, 0, 6, 0, 0], &[2, 1, 3], &[0; 13]].concat();
+        let page = PackedIds::from_sorted(&[entry(1, 0x0907, 0x03_0405), entry(0x0102, 0x0908, 6)]);
+        let sample = [1, 0x0907, 0x03_0405].map(u128::to_le_bytes);
+        let expected = [&[1, 0, 7, 5, 4, 3][..], &[2, 1, 8, 6, 0, 0], sample.as_flattened(), &[2, 1, 3]].concat();
         assert_eq!(page.as_bytes(), expected);
     }
 }

@@ -1,11 +1,12 @@
-//! Verifies the checksums of one file, about a megabyte at a time. Decodes no rows and no entries.
+//! Verifies the checksums of one file, about a megabyte at a time. Unpacks pages, but decodes no rows
+//! and no entries.
 
 use std::fmt;
 
 use drachma_protocol::ids::GroupId;
 
 use super::device::{DataFile, FileInventory, ReadError, ScrubDevice, TransientError};
-use crate::lsm::file as pages;
+use crate::lsm::file::{PageTable, may_be_index};
 use crate::snapshot::file::SnapshotName;
 use crate::snapshot::mirror::{self, SnapshotChecker, SnapshotCopy, SnapshotHealth};
 use crate::wal::index::RecordPosition;
@@ -166,8 +167,8 @@ pub(super) struct FileCheck {
     seed: ChecksumSeed,
     /// For a segment: whether its records are checked, and only zeros may follow.
     is_past_records: bool,
-    /// For a history file: where its pages end, once its index is read.
-    ends: Option<Vec<u64>>,
+    /// For a history file: its pages, once its index is read.
+    pages: Option<PageTable>,
     bad_pages: Vec<usize>,
     snapshot: Option<SnapshotChecker>,
 }
@@ -181,7 +182,7 @@ impl FileCheck {
             chain: 0,
             seed: ChecksumSeed::NONE,
             is_past_records: false,
-            ends: None,
+            pages: None,
             bad_pages: Vec::new(),
             snapshot: None,
         }
@@ -324,10 +325,11 @@ impl FileCheck {
     }
 
     fn history(&mut self, number: u64, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<(), CheckEnd> {
-        let ends = match &mut self.ends {
-            Some(ends) => ends,
-            none => none.insert(page_ends(number, reader)?.ok_or(CheckEnd::Corrupt(FileCorruption::Index))?),
+        let pages = match &mut self.pages {
+            Some(pages) => pages,
+            none => none.insert(page_table(number, reader)?.ok_or(CheckEnd::Corrupt(FileCorruption::Index))?),
         };
+        let ends = &pages.ends;
         let start = self.offset;
         let first = ends.partition_point(|end| *end <= self.offset);
         let until = ends.partition_point(|end| *end <= start + STEP_BYTES as u64).max(first + 1).min(ends.len());
@@ -341,7 +343,7 @@ impl FileCheck {
                 // One bad sector fails a whole read.
                 None => reader.read_or_empty(from, (ends[page] - from) as usize)?,
             };
-            if !pages::is_intact(number, page, bytes) {
+            if !pages.is_intact(page, bytes) {
                 bad.push(page);
             }
         }
@@ -379,17 +381,17 @@ fn promise(
     Err(if is_same { CheckEnd::Corrupt(FileCorruption::Contents) } else { CheckEnd::Intact })
 }
 
-/// The ends of the pages of a history file; `None` if its index is damaged.
-fn page_ends(number: u64, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<Option<Vec<u64>>, CheckEnd> {
+/// The pages of a history file; `None` if its index is damaged.
+fn page_table(number: u64, reader: &mut Reader<'_, impl ScrubDevice>) -> Result<Option<PageTable>, CheckEnd> {
     reader.read_or_empty(0, 0)?;
     let Some(end) = reader.size.checked_sub(size_of::<u64>() as u64) else { return Ok(None) };
     let start = reader.read_or_empty(end, size_of::<u64>())?.first_chunk().copied().map(u64::from_be_bytes);
     let Some(start) = start.filter(|start| *start < end) else { return Ok(None) };
     // A damaged offset must not make this read gigabytes.
-    if end - start > STEP_BYTES as u64 && !pages::may_be_index(reader.read_or_empty(start, 64)?) {
+    if end - start > STEP_BYTES as u64 && !may_be_index(reader.read_or_empty(start, 64)?) {
         return Ok(None);
     }
-    Ok(pages::page_ends(number, start, reader.read_or_empty(start, (end - start) as usize)?))
+    Ok(PageTable::from_index(number, start, reader.read_or_empty(start, (end - start) as usize)?))
 }
 
 /// The history files that the snapshots link, by group and number, and whether each snapshot could be read.
@@ -410,4 +412,40 @@ pub(super) fn history_files(
     files.sort_unstable();
     files.dedup();
     Ok((files, is_complete))
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::Slot;
+
+    use super::*;
+    use crate::lsm::MemoryFile;
+    use crate::lsm::pack::tests::file_that_unpacks_wrongly;
+
+    /// A directory with one history file.
+    impl ScrubDevice for MemoryFile {
+        fn inventory(&mut self) -> Result<FileInventory, TransientError> {
+            Err(TransientError)
+        }
+
+        fn read(&mut self, _: DataFile, offset: u64, length: usize, into: &mut Vec<u8>) -> Result<u64, ReadError> {
+            *into = self.bytes.iter().copied().skip(offset as usize).take(length).collect();
+            Ok(self.bytes.len() as u64)
+        }
+
+        fn is_intact(&mut self, _: &'static str) -> Result<bool, TransientError> {
+            Err(TransientError)
+        }
+
+        fn save_cursor(&mut self, _: &[u8]) {}
+    }
+
+    #[test]
+    fn a_page_that_unpacks_wrongly_is_found() {
+        let mut device = file_that_unpacks_wrongly();
+        let number = device.number;
+        let file = DataFile::History(GroupId(1), Slot(1), number);
+        let end = FileCheck::new(file).history(number, &mut Reader::new(&mut device, file));
+        assert!(matches!(end, Err(CheckEnd::Corrupt(FileCorruption::Pages(pages))) if pages == [1]));
+    }
 }

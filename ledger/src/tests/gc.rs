@@ -201,7 +201,8 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     let before = g2.file_bytes();
     g1.order(S2, MoveAction::Cancel(Nothing {}));
     g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, generation: ShardGeneration(0) }));
-    assert!(g2.file_bytes() < before / 2, "{} of {before} bytes stay", g2.file_bytes());
+    // Packed rows are small beside the index of a file, which stays.
+    assert!(g2.file_bytes() < before * 2 / 3, "{} of {before} bytes stay", g2.file_bytes());
     let list =
         |pair: &Pair| listed(&pair.collected, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
     let rows = list(&g1);
