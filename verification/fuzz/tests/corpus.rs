@@ -15,11 +15,12 @@ use drachma_protocol::rng::{Rng, test_rounds};
 /// A fuzz target with the name of its corpus.
 type Target = (&'static str, fn(&[u8]) -> Checked);
 
-const TARGETS: [Target; 16] = [
+const TARGETS: [Target; 17] = [
     ("cluster_toml", drachma_fuzz::cluster_toml),
     ("coordinator", drachma_fuzz::coordinator),
     ("frame", drachma_fuzz::frame),
     ("history", drachma_fuzz::history),
+    ("history_page", drachma_fuzz::history_page),
     ("leader", drachma_fuzz::leader),
     ("ledger_entry", drachma_fuzz::ledger_entry),
     ("ledger_snapshot", drachma_fuzz::ledger_snapshot),

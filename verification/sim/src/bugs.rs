@@ -220,6 +220,8 @@ bugs! {
     RunLostInMerge = "run-lost-in-merge", Safety: "Of the runs of ids that are merged one is left out.";
     FilterForgets = "filter-forgets", Safety: "The filter of a run does not know all of its ids.";
     HoleIsGap = "hole-is-gap", Safety: "A page of the history that cannot be read counts as gaps.";
+    UnpackingUnchecked = "unpacking-unchecked", Safety:
+        "A page of the history unpacks to other rows than were packed, and no checksum of its rows is verified.";
     GapsTooEarly = "gaps-too-early", Safety:
         "A repair takes the gaps of a replica that has applied more entries.";
     CopyWithOwnSeed = "copy-with-own-seed", Safety: "A new replica searches copied indexes with its own hashes.";

@@ -206,6 +206,8 @@ fn damage_for(bug: Bug) -> Option<String> {
     const SWEPT: &str = "groups=2,shard-moves=400000,damage-in=rows,scrub=6000000";
     let list = match bug {
         Bug::HoleIsGap => format!("{BUSY},groups=1,damage-in=rows"),
+        // A new member gets the rows that its peer unpacks.
+        Bug::UnpackingUnchecked => format!("{BUSY},groups=1,names=50,members=300000,damage=0"),
         Bug::CopyWithOwnSeed => format!("{BUSY},groups=1,members=300000,damage=0"),
         Bug::CopyNotVerified => format!("{BUSY},groups=1,members=300000,damage-in=rows+indexes,scrub=6000000"),
         Bug::GapsTooEarly => format!("{BUSY},{SWEPT}"),
