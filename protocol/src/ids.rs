@@ -244,14 +244,12 @@ pub struct Attempt {
 wire_struct!(Attempt { generation, home, ballot, number });
 strict_field!(Ballot, TxnId, Attempt);
 
-/// A bundle: plain transfers from one group to another that are prepared and end together.
-///
-/// It names both groups, so that each carries out its own side, whichever shards it owns by then.
+/// One target's part of a bundle. The parts of a bundle differ only in their target.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct BundleId {
-    /// The group of the debit accounts, which answers the clients.
+    /// The group that owns the ids of the items, decides them, and answers the clients.
     pub home: GroupId,
-    /// The group of the credit accounts.
+    /// The group that reserves and posts the sides in this part.
     pub target: GroupId,
     /// The ballot of the home's leader.
     pub ballot: Ballot,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::format::OLDEST;
 use crate::ids::{AccountId, Attempt, Ballot, BundleId, Epoch, TxnId};
 use crate::log::entry;
+use crate::message::bundle::{Bundle, BundleDecide, BundleEnd};
 use crate::message::moves::MoveCommand;
 use crate::message::step_batch::StepBatch;
 use crate::model::{
@@ -193,9 +194,11 @@ pub enum Command {
     Read(ReadCommand),
     /// Gives an id its final outcome: if it has none, blocks it permanently.
     Cancel(Cancel),
-    /// Both groups: prepares their sides of many transfers between them.
+    /// Participant: reserves this group's sides of a bundle.
     Bundle(Bundle),
-    /// Both groups: ends a bundle.
+    /// Coordinator: decides the items of a bundle, and posts this group's sides.
+    BundleDecide(BundleDecide),
+    /// Participant: posts or releases its sides of a bundle.
     BundleEnd(BundleEnd),
     /// Source or target: a step of a shard's move.
     Move(MoveCommand),
@@ -210,7 +213,7 @@ pub enum Command {
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => StepBatch, 15 => Fence, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 13 => StepBatch, 14 => BundleDecide, 15 => Fence, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -222,14 +225,16 @@ impl Command {
         Command::Client(Submission { command, by })
     }
 
-    /// The users who asked for it: several only for a bundle, and none for the cluster's own work.
+    /// The users who asked for it: several only for a bundle or a step batch, and none for the cluster's own work.
     pub fn grants(&self) -> &[Grant] {
         match self {
             Command::Client(Submission { by, .. })
             | Command::Begin(Begin { by, .. })
             | Command::Prepare(Prepare { by, .. })
             | Command::Cancel(Cancel { by, .. }) => std::slice::from_ref(by),
-            Command::Bundle(Bundle { by, .. }) | Command::StepBatch(StepBatch { by, .. }) => &by.grants,
+            Command::Bundle(Bundle { by, .. })
+            | Command::BundleDecide(BundleDecide { by, .. })
+            | Command::StepBatch(StepBatch { by, .. }) => by.all(),
             Command::Decide(_)
             | Command::Resolve(_)
             | Command::Forget(_)
@@ -256,7 +261,9 @@ impl Command {
     /// The user who asked for one of its transfers or transactions, by its index.
     pub fn user(&self, index: u32) -> Option<&UserName> {
         match self {
-            Command::Bundle(Bundle { by, .. }) | Command::StepBatch(StepBatch { by, .. }) => by.of(index).user(),
+            Command::Bundle(Bundle { by, .. })
+            | Command::BundleDecide(BundleDecide { by, .. })
+            | Command::StepBatch(StepBatch { by, .. }) => by.of(index).user(),
             _ => self.grants().first()?.user(),
         }
     }
@@ -437,92 +444,10 @@ wire_struct!(Resolve { txn, attempt, verdict, at, values });
 pub struct Forget {
     /// Transactions that all their participants have acknowledged.
     pub ended: Vec<(TxnId, Attempt)>,
-    /// Bundles that their targets have acknowledged.
+    /// The ends of bundles that their targets have acknowledged.
     pub bundles: Vec<BundleId>,
 }
 wire_struct!(Forget { ended, bundles });
-
-/// Maximum number of transfers in a bundle.
-pub const BUNDLE_LIMIT: usize = 4096;
-
-/// Maximum number of bundles in progress from one group to another, so that a group that is down cannot fill the others
-/// with open transfers.
-pub const BUNDLES_PER_TARGET: usize = 16;
-
-/// Plain transfers from accounts of one group to accounts of another. Neither group lets any of them wait.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Bundle {
-    pub id: BundleId,
-    /// The number of transfers, at most [`BUNDLE_LIMIT`].
-    pub count: u32,
-    /// An array of them, opaque until it is applied.
-    pub body: Bytes,
-    /// Their users.
-    pub by: BundleGrants,
-}
-wire_struct!(Bundle { id, count, body, by });
-
-/// Maximum number of different grants in a bundle.
-const GRANTS_PER_BUNDLE: usize = 64;
-
-/// The grants of a bundle's transfers or transactions. Most bundles have one, which is then all that is stored.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct BundleGrants {
-    grants: Vec<Grant>,
-    /// Where the grant changes, in ascending order: the index of a transfer, and that of its grant.
-    changes: Vec<(u32, u8)>,
-}
-wire_struct!(BundleGrants { grants, changes });
-
-impl BundleGrants {
-    /// Sets the grant of the transfers from `index` on. Returns false, and changes nothing, if there is no capacity for
-    /// it.
-    pub fn set(&mut self, index: u32, grant: &Grant) -> bool {
-        let position = self.grants.iter().position(|known| known == grant).unwrap_or(self.grants.len());
-        if position >= GRANTS_PER_BUNDLE {
-            return false;
-        }
-        if position == self.grants.len() {
-            self.grants.push(grant.clone());
-        }
-        if position != self.grant_index(index) {
-            self.changes.push((index, position as u8));
-        }
-        true
-    }
-
-    /// The grant of a transfer.
-    pub fn of(&self, index: u32) -> &Grant {
-        self.grants.get(self.grant_index(index)).unwrap_or(&Grant::UNRESTRICTED)
-    }
-
-    /// The different grants.
-    pub fn all(&self) -> &[Grant] {
-        &self.grants
-    }
-
-    /// The position of a transfer's grant among [all](Self::all).
-    pub fn grant_index(&self, index: u32) -> usize {
-        let before = self.changes.partition_point(|(first, _)| *first <= index);
-        self.changes[..before].last().map_or(0, |(_, position)| usize::from(*position))
-    }
-}
-
-/// The end of a bundle. Transfers that are not listed commit.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct BundleEnd {
-    pub id: BundleId,
-    /// The number of its transfers.
-    pub count: u32,
-    /// The date and timestamp of its outcomes, the same in both groups: the latest of the two votes. `None` if the
-    /// bundle never took effect at its home, so that none commits.
-    pub at: Option<Moment>,
-    /// The transfers that do not commit, by their index, in ascending order.
-    pub refused: Vec<(u32, Verdict)>,
-    /// The transfers, if the target has no record of the bundle: it then checks that it has posted them before.
-    pub body: Bytes,
-}
-wire_struct!(BundleEnd { id, count, at, refused, body });
 
 /// Reads an account once nothing there is in doubt. All waiting reads of an account share one such command.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -8,7 +8,7 @@
 //! | [`members`], [`placer`] | changes to the shape of a cluster |
 //! | [`faults`] | fault injection, for tests of whole clusters |
 //! | [`paxos`] | replication within a group |
-//! | [`txn`], [`step_batch`] | transactions across groups |
+//! | [`txn`], [`bundle`], [`step_batch`] | transactions across groups |
 //! | [`moves`] | moves of shards and accounts between groups |
 //! | [`peer`], [`gossip`] | the frames between nodes |
 //! | [`command`] | the contents of the log |
@@ -16,6 +16,7 @@
 pub mod access;
 pub mod activity;
 pub mod address;
+pub mod bundle;
 pub mod changes;
 pub mod client;
 pub mod command;

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 
-use super::command::{Begin, BundleGrants, Command, Decide, Prepare, Resolve, Verdict};
+use super::bundle::BundleGrants;
+use super::command::{Begin, Command, Decide, Prepare, Resolve, Verdict};
 use super::txn::{Resolved, TxnMessage, Vote, VoteKind};
 use crate::ids::{Attempt, GroupId, TxnId};
 use crate::model::Reply;

@@ -7,14 +7,15 @@
 
 use bytes::Bytes;
 
-use super::command::{Bundle, BundleEnd, Prepare, Resolve};
+use super::bundle::{Bundle, BundleEnd, BundleEnded, BundleVote};
+use super::command::{Prepare, Resolve};
 use super::step_batch::{StepBatch, StepBatchReply};
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardGeneration, ShardId, Slot, TxnId};
 use crate::log::lineage::{Lineage, LogMark};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::message::placer::{InternalAnswer, InternalCall};
-use crate::model::{OperationReply, Outcome, Reason, Rejection};
+use crate::model::{OperationReply, Rejection};
 use crate::placement::account_locations::MovedAccountList;
 use crate::time::{Date, Moment, Time, Timestamp};
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
@@ -38,12 +39,12 @@ pub enum TxnMessage {
     Probe(Probe),
     /// Participant: the response to a `Probe`.
     ProbeReply(ProbeReply),
-    /// Coordinator: asks for the votes on many transfers.
+    /// Coordinator: asks for the votes on the receiver's sides of a bundle.
     Bundle(Bundle),
     /// Participant: the votes, from applied state. Repeated while the bundle is in doubt, which is an inquiry.
     BundleVote(BundleVote),
-    /// Coordinator: the end of a bundle. It is only sent once it is applied at the home, because the target then
-    /// forgets its votes.
+    /// Coordinator: the decisions on a bundle, from applied state. Resent if it commits anything and the participant
+    /// lacks it.
     BundleEnd(BundleEnd),
     /// Participant: the end of a bundle is applied here.
     BundleEnded(BundleEnded),
@@ -251,44 +252,6 @@ pub struct Redirect {
 }
 wire_struct!(Redirect { group, leader, no_quorum });
 
-/// Why a group has not prepared its side of a transfer in a bundle.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum BundleRefusal {
-    /// The id has this outcome already, with the same content.
-    Known(Outcome),
-    /// The current state does not allow the transfer; the rejection is final.
-    No(Reason),
-    /// The id is in progress: the request has to wait for its result.
-    Busy,
-    /// It would have to wait here, and nothing in a bundle does: it continues separately.
-    Later,
-    /// The group does not own the account.
-    Moved,
-    /// The user may not use the account. The id has no outcome.
-    Denied,
-}
-
-/// The refusals of a group, by the index of the transfer, in ascending order.
-pub type BundleRefusals = Vec<(u32, BundleRefusal)>;
-
-/// The votes of a group on a bundle.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct BundleVote {
-    pub id: BundleId,
-    /// When the votes were given.
-    pub at: Moment,
-    /// The transfers that it has not prepared. It holds what all others need until the home decides.
-    pub refused: BundleRefusals,
-}
-wire_struct!(BundleVote { id, at, refused });
-
-/// Acknowledges the end of a bundle, from applied state.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct BundleEnded {
-    pub id: BundleId,
-}
-wire_struct!(BundleEnded { id });
-
 /// Maximum number of attempts and bundles in a [`Probe`].
 pub const PROBE_LIMIT: usize = 512;
 
@@ -318,51 +281,6 @@ pub struct ProbeReply {
     pub bundles: Vec<BundleId>,
 }
 wire_struct!(ProbeReply { group, missing, bundles });
-
-mod refusal {
-    use super::BundleRefusal;
-    use crate::model::{Outcome, Reason};
-    use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
-
-    /// Added to the tag of the reason for which an id was rejected before.
-    const KNOWN: u64 = 128;
-
-    fn reason(tag: u64) -> Result<Reason, DecodeError> {
-        Reason::ALL.iter().find(|(_, n)| *n == tag).map(|(reason, _)| *reason).ok_or(DecodeError::Tag(tag))
-    }
-
-    // 64 and above are special, and anything else is the tag of a reason.
-    impl Encode for BundleRefusal {
-        fn encode(&self, out: &mut Vec<u8>) {
-            match self {
-                BundleRefusal::No(reason) => reason.encode(out),
-                BundleRefusal::Busy => 64u8.encode(out),
-                BundleRefusal::Later => 65u8.encode(out),
-                BundleRefusal::Known(Outcome::Committed) => 66u8.encode(out),
-                BundleRefusal::Moved => 67u8.encode(out),
-                BundleRefusal::Denied => 68u8.encode(out),
-                BundleRefusal::Known(Outcome::Rejected(reason)) => {
-                    let tag = Reason::ALL.iter().find(|(known, _)| known == reason).map_or(0, |(_, tag)| *tag);
-                    (KNOWN + tag).encode(out);
-                }
-            }
-        }
-    }
-
-    impl Decode for BundleRefusal {
-        fn decode(reader: &mut Reader<'_>) -> Result<BundleRefusal, DecodeError> {
-            match reader.uint()? {
-                64 => Ok(BundleRefusal::Busy),
-                65 => Ok(BundleRefusal::Later),
-                66 => Ok(BundleRefusal::Known(Outcome::Committed)),
-                67 => Ok(BundleRefusal::Moved),
-                68 => Ok(BundleRefusal::Denied),
-                tag if tag >= KNOWN => Ok(BundleRefusal::Known(Outcome::Rejected(reason(tag - KNOWN)?))),
-                tag => Ok(BundleRefusal::No(reason(tag)?)),
-            }
-        }
-    }
-}
 
 mod vote_kind {
     use super::VoteKind;

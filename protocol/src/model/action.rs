@@ -26,6 +26,10 @@ pub enum Action {
 wire_enum!(Action { 1 => Transfer, 2 => Transaction, 3 => Expire });
 
 impl Action {
+    /// The tags of the first two variants, for code that decodes them in place.
+    pub const TRANSFER_TAG: u64 = 1;
+    pub const TRANSACTION_TAG: u64 = 2;
+
     pub fn digest(&self) -> ContentDigest {
         match self {
             Action::Transfer(transfer) => transfer.digest(),
@@ -38,6 +42,12 @@ impl Action {
     #[inline]
     pub fn steps(&self) -> usize {
         self.transaction().map_or(0, Transaction::steps)
+    }
+
+    /// Its transfers, without those of holds.
+    pub fn transfers(&self) -> impl Iterator<Item = &Transfer> {
+        let single = if let Action::Transfer(transfer) = self { Some(&**transfer) } else { None };
+        single.into_iter().chain(self.transaction().into_iter().flat_map(Transaction::transfers))
     }
 
     /// The client's transaction, if this is one.

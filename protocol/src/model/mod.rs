@@ -71,6 +71,6 @@ pub use reserved::{LedgerSetting, METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, ME
 pub use tag::{RecordFilter, RecordIndexKeys, Tag};
 pub use total::Total;
 pub use transaction::SMALL_MEMORY;
-pub use transaction::{SMALL_TRANSACTIONS_LIMIT, Transaction};
+pub use transaction::{PLAIN_TRANSFERS_LIMIT, SMALL_TRANSACTIONS_LIMIT, Transaction};
 pub use transfer::{BATCH_LIMIT, ItemResult, OPERATIONS_LIMIT, PostedTransfer, Sides, Transfer, TransferResult};
 pub use transition::{AccountClosure, Transition};

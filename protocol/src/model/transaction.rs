@@ -59,6 +59,10 @@ pub const SMALL_MEMORY: usize = 4096;
 /// The maximum number of small transactions in one command across groups.
 pub const SMALL_TRANSACTIONS_LIMIT: usize = 512;
 
+/// The maximum number of transfers in a [plain payment](Transaction::is_plain_payment).
+pub const PLAIN_TRANSFERS_LIMIT: usize = 32;
+const _: () = assert!(PLAIN_TRANSFERS_LIMIT <= COLLISION_DISTANCE, "its derived ids cannot collide");
+
 /// Conditions and operations on accounts and keys in any shards. It takes effect atomically.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Transaction {
@@ -372,6 +376,24 @@ impl Transaction {
     /// of memory. For example, a named payment with five legs does.
     pub fn is_small(&self) -> bool {
         !self.operations.iter().any(Operation::has_reply) && self.memory() < SMALL_MEMORY
+    }
+
+    /// Whether it is a *plain payment*: a name with a few transfers, and nothing else. It needs no locks, and only the
+    /// home of its name has to look up an id.
+    ///
+    /// A transfer with an id of its own rules that out. Only the group of its debit account knows whether that id is
+    /// used, and skipping the lookup would post the transfer twice.
+    #[inline]
+    pub fn is_plain_payment(&self) -> bool {
+        let is_plain = |operation: &Operation| match operation {
+            Operation::Transfer(transfer) => planted!(Bug::OwnIdIsPlain => true, else transfer.id == TransferId(0)),
+            _ => false,
+        };
+        self.naming.as_ref().is_some_and(|naming| naming.refund.is_none())
+            && self.conditions.is_empty()
+            && self.labels.is_empty()
+            && (1..=PLAIN_TRANSFERS_LIMIT).contains(&self.operations.len())
+            && self.operations.iter().all(is_plain)
     }
 
     /// Rejects a transaction whose rows would mislead readers: one with a date after [`Date::LAST`], or with an

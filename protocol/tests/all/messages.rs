@@ -15,6 +15,9 @@ use drachma_protocol::message::access::{
 };
 use drachma_protocol::message::activity::{ActivityCall, ActivityInterval, ActivityPage};
 use drachma_protocol::message::address::Address;
+use drachma_protocol::message::bundle::{
+    Bundle, BundleCommit, BundleDecide, BundleEnd, BundleEnded, BundleGrants, BundleRefusal, BundleVote,
+};
 use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysRequest, ListedRecord, RecordsPage, RecordsRequest, ReplicaWatermark, RowsPage,
     RowsRequest, ShardKeys, StreamOrigin,
@@ -25,8 +28,8 @@ use drachma_protocol::message::client::{
     TransactionDone, TransactionItem, TransactionsDone, TransfersDone, VersionedReply,
 };
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, BundleGrants, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry,
-    EntryContent, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Submission, Verdict,
+    Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, Forget, LeaderStart,
+    Prepare, ReadCommand, Resolve, Submission, Verdict,
 };
 use drachma_protocol::message::cut::{
     CheckRequest, CodeTotals, CompletenessRequest, CutAnswer, CutCall, CutRequest, GroupPosition, KeysCheck,
@@ -81,8 +84,8 @@ use drachma_protocol::message::report::{
 use drachma_protocol::message::step_batch::{StepBatch, StepBatchReply};
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::txn::{
-    BundleEnded, BundleRefusal, BundleVote, Inquire, LogPosition, MovedAccountsRequest, Ping, Probe, ProbeReply,
-    Redirect, Relay, Reminder, Resolved, Vote, VoteKind,
+    Inquire, LogPosition, MovedAccountsRequest, Ping, Probe, ProbeReply, Redirect, Relay, Reminder, Resolved, Vote,
+    VoteKind,
 };
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{
@@ -368,6 +371,7 @@ fn every_definition_matches_the_code() {
         PaxosRefused, Missing, FetchChosen, ChosenEntries, StartElection, FetchSnapshot, SnapshotPiece, ReadIndex,
         ReadIndexReply, FetchRows, HistoryRows, ClaimsUpdate, FetchFile, FilePiece, RollbackEvidence, Acknowledged,
         StateDigest, InternalAnswer, Vote, Resolved, Inquire, Redirect, Probe, ProbeReply, BundleVote, BundleEnded,
+        BundleCommit, BundleDecide,
         Ping, Relay, LogPosition, Reminder, MovedAccountsRequest, EncodedAction, OperationReply, EventAdvance
     );
     choices!(definitions, checked, owned, KINDS:
@@ -376,7 +380,7 @@ fn every_definition_matches_the_code() {
     choices!(definitions, checked, named, ALL: Pressure, CopyState, Standing);
     // These are tuples in the code, or are encoded by hand. No two of their fields have the same type, so the draws in
     // `values.rs` notice a change of their order.
-    let unnamed = "TxnAttempt ItemVerdict MoveEnded ShardAt NumberedCatalogCommand GrantChange NumberedMoveOrder \
+    let unnamed = "TxnAttempt MoveEnded ShardAt NumberedCatalogCommand GrantChange NumberedMoveOrder \
         MoveCommit MoveCancellation NumberedAccountOrder MoveSkip AuthoredOrder AuthoredAccessList LedgerDifference \
         StepChange ItemRefusal Participant RelocatedAccount BlamedReason Participants InternalCall PlacerCall \
         CloserCall DataCall MarkedNode";

@@ -165,7 +165,6 @@ impl Generator {
             "Pattern" => to_vec(&format!("{}:*", self.text(1..40, "abc"))),
             "GroupBy" => to_vec(&[(1, 0), (2, 0), (3u8, self.number(8).max(1))][self.below(3)]),
             "Zero" => to_vec(&0u8),
-            "KnownReason" => to_vec(&(128 + self.value::<u8>("Reason"))),
             "ListFilter" => {
                 // A filter needs an account, a code or user data, so one of these is always there.
                 let mut kinds = ["AccountId?", "u32?", "u16?", "u128", "u64", "u32"];
