@@ -1,12 +1,13 @@
 //! Outputs of applied entries. Only the leader's node uses them.
 
-use drachma_protocol::ids::{AccountId, Attempt, Ballot, CommandRef, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, Ballot, BundleId, CommandRef, TxnId};
+use drachma_protocol::message::bundle::{BundleEnd, BundleVote};
 use drachma_protocol::message::client::{RefusalReason, TransactionDone, TransactionItem};
-use drachma_protocol::message::command::{Bundle, BundleEnd, Verdict};
+use drachma_protocol::message::command::Verdict;
 use drachma_protocol::message::moves::MoveOutput;
-use drachma_protocol::message::txn::{BundleVote, VoteKind};
+use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{
-    Account, Action, CreateResult, Decision, Expire, Grant, ItemResult, OperationReply, Outcome, Reply,
+    Account, Action, CreateResult, Decision, Expire, Grant, ItemResult, OperationReply, Outcome, Reply, TransferResult,
 };
 use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::catalog::CatalogResult;
@@ -108,20 +109,46 @@ pub enum TxnOutput {
     Due(Expire),
     /// A `Resolve` is applied here, now or earlier, and must be acknowledged.
     Resolved { txn: TxnId, attempt: Attempt },
-    /// The votes of this group on a bundle. Repeated when the `Bundle` is repeated.
+    /// The votes of this group on another group's bundle. Repeated when the `Bundle` is repeated.
     BundleVoted(BundleVote),
-    /// The end of a bundle is applied here, now or earlier. Contains the transfers, for a target that has no record of
-    /// them.
-    BundleEnded(BundleEnd),
+    /// The end of another group's bundle is applied here, now or earlier, and must be acknowledged.
+    BundleEnded(BundleId),
+    /// The decisions on a bundle of this group.
+    BundleDecided(DecidedBundle),
+    /// A `BundleDecide` had no effect. That says nothing about an earlier copy of it.
+    BundleVoid { ballot: Ballot, number: u64 },
     /// A step of a shard's move.
     Move(MoveOutput),
 }
 
-/// A bundle that is prepared here and has not ended.
+/// What a `BundleDecide` has decided.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct PreparedBundle {
-    pub bundle: Bundle,
-    pub vote: BundleVote,
+pub struct DecidedBundle {
+    pub ballot: Ballot,
+    pub number: u64,
+    /// One for each item.
+    pub verdicts: Vec<ItemVerdict>,
+    /// The ends that commit something. All other targets only release.
+    pub ends: Vec<BundleEnd>,
+}
+
+/// The decision on one item of a bundle. All but an answer leave the item to the coordinator, which tries it again.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ItemVerdict {
+    /// The result for its client.
+    Answer {
+        result: TransferResult,
+        /// Whether the id had this outcome before.
+        replayed: bool,
+        /// For a payment with an outcome: the decision.
+        decision: Option<Decision>,
+    },
+    /// It would have had to wait in one of its groups.
+    Later,
+    /// Another operation is in progress under its id.
+    InProgress,
+    /// The vote of a target was missing.
+    Unanswered,
 }
 
 /// A transaction that this group coordinates. Exists from its `Begin` until every participant has acknowledged the

@@ -3,18 +3,18 @@
 
 use drachma_protocol::ids::{AccountId, Attempt, MoveId, ShardId, Slot, TxnId};
 use drachma_protocol::log::lineage::Lineage;
-use drachma_protocol::message::command::{Bundle, Verdict};
+use drachma_protocol::message::command::Verdict;
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, HistoryCursor};
-use drachma_protocol::message::txn::BundleVote;
 use drachma_protocol::model::{
     Account, Change, ContentDigest, Key, KeyParts, Members, Operation, OperationReply, Outcome, PeriodFence,
-    Transaction, Value,
+    Transaction, Transfer, Value,
 };
 use drachma_protocol::time::{Moment, Timestamp};
 use drachma_protocol::wire::codec::{Decode, Encode, wire_struct};
 
 use crate::Ledger;
 use crate::commit::Participation;
+use crate::commit::bundles::{HeldItem, LocalLeg};
 use crate::history::footprint::Footprint;
 use crate::history::linked::HistoryLog;
 use crate::lsm::attribute_index::Indexed;
@@ -40,8 +40,7 @@ pub(crate) struct StateSummary {
     /// The moves away from it that are committed, and whose targets may not know that.
     pub(crate) departed: Vec<MoveId>,
     pub(crate) attempts: Vec<SalvagedAttempt>,
-    /// The open bundles, with this group's votes.
-    pub(crate) bundles: Vec<(Bundle, BundleVote)>,
+    pub(crate) bundled: Vec<SalvagedItem>,
     pub(crate) applied: Slot,
     pub(crate) lineage: Lineage,
     /// When the group last got or lost a shard or an account.
@@ -55,7 +54,7 @@ wire_struct!(StateSummary {
     shards,
     departed,
     attempts,
-    bundles,
+    bundled,
     applied,
     lineage,
     moved,
@@ -110,6 +109,22 @@ pub(crate) struct SalvagedAttempt {
     pub(crate) before: Vec<(Key, Option<Value>)>,
 }
 wire_struct!(SalvagedAttempt { txn, attempt, digest, since, transaction, writes, before });
+
+/// An item of another group's bundle on which a group has voted yes.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SalvagedItem {
+    pub(crate) txn: TxnId,
+    /// The moment of the vote.
+    pub(crate) since: Moment,
+    /// The transfers at the group's accounts, with the ids under which they would be posted.
+    pub(crate) transfers: Vec<Transfer>,
+}
+wire_struct!(SalvagedItem { txn, since, transfers });
+
+fn bundled(since: Moment, item: &HeldItem) -> SalvagedItem {
+    let posted = |leg: &LocalLeg| if item.is_payment { leg.posted_within(item.txn) } else { leg.transfer };
+    SalvagedItem { txn: item.txn, since, transfers: item.legs.iter().map(posted).collect() }
+}
 
 /// The previous values of the keys that a transaction swaps, for the keys that satisfy `is_known`.
 fn values_before_swaps(
@@ -216,7 +231,7 @@ impl<'a> StateSalvager<'a> {
             shards: self.shards().map(holding).collect(),
             departed: departed.map(|departure| departure.id).collect(),
             attempts: held.chain(decided.map(committed)).collect(),
-            bundles: commits.bundles.all_open().map(|open| (open.bundle.clone(), open.vote.clone())).collect(),
+            bundled: commits.bundles.items().map(|(vote, item)| bundled(vote.at, item)).collect(),
         }
     }
 

@@ -19,6 +19,9 @@ pub(crate) const STEPS_PER_USER: usize = 4096;
 const WASTED_STEPS_LIMIT: usize = 16_384;
 /// The most steps of an ordinary payment, with a few transfers and conditions.
 pub(crate) const ORDINARY_STEPS: usize = 3;
+/// The transfers of a bundled payment that count as one step at a target.
+pub(crate) const LEGS_PER_STEP: usize = 4;
+
 /// Bytes that are read, copied or hashed in a step.
 const BYTES_PER_STEP: usize = 512;
 
@@ -43,6 +46,15 @@ impl EntryBudget {
         let is_admitted = self.has_steps_for(user) || !transaction.is_costly();
         if is_admitted {
             self.charge(user, transaction.steps());
+        }
+        is_admitted
+    }
+
+    /// Whether a user may take these steps now. Charges them if so.
+    pub(crate) fn try_spend(&mut self, user: UserNumber, steps: usize) -> bool {
+        let is_admitted = steps == 0 || self.has_steps_for(user);
+        if is_admitted {
+            self.charge(user, steps);
         }
         is_admitted
     }

@@ -560,23 +560,6 @@ impl InDoubtEffects {
         }
     }
 
-    /// Checks one side of a bundled transfer, and reserves its amount if it can proceed now. It does not overtake
-    /// operations that wait for an account with nothing in doubt.
-    pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Admissibility {
-        let row = shards.row(effect.place);
-        let known = self.of(row, effect.place);
-        if lock_conflict(row, known, effect, Turn::PREPARE).is_some() {
-            return Admissibility::Later;
-        }
-        let fits = run_checks(shards, row, known, effect, QueuePosition::BACK);
-        let refused = fits.iter().find(|fit| matches!(fit, Admissibility::Never(_)));
-        if let Some(fit) = refused.or_else(|| fits.iter().find(|fit| **fit == Admissibility::Later)) {
-            return *fit;
-        }
-        self.at_mut(shards, effect.place).add_plain(effect);
-        Admissibility::Now
-    }
-
     /// Prefetches several accounts and their in-doubt entries into the CPU cache, so that the misses overlap.
     pub(crate) fn prefetch(&self, shards: &Shards, places: &[AccountRef]) {
         // One field in each cache line of a row.
@@ -589,17 +572,6 @@ impl InDoubtEffects {
                 black_box((others.sums, others.prepared, others.writers));
             }
         }
-    }
-
-    /// Removes an effect added by [`InDoubtEffects::hold_bundled`]. Returns whether operations wait at the account.
-    pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> bool {
-        let busy = self.busy.get_mut(&effect.place).expect(WAS_HELD);
-        busy.remove_plain(effect);
-        let is_awaited = busy.claims().is_some();
-        if busy.is_empty() {
-            self.remove(shards, effect.place);
-        }
-        is_awaited
     }
 
     /// Adds an operation that waits at the accounts of `effects`.
@@ -646,14 +618,6 @@ impl InDoubtEffects {
             return Err("more in doubt at an account than fits");
         }
         self.hold(shards, effects);
-        Ok(())
-    }
-
-    /// As [`InDoubtEffects::hold_bundled`], for a row of a snapshot, whose effect was granted before.
-    pub(crate) fn load_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), InvalidRow> {
-        let busy = self.at_mut(shards, effect.place);
-        busy.sums().checked_add(InDoubtSums::of(effect)).ok_or("more in doubt at an account than fits")?;
-        busy.add_plain(effect);
         Ok(())
     }
 

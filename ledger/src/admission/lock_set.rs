@@ -148,6 +148,18 @@ impl AccountEffects {
         self.0.push(effect);
     }
 
+    /// Adds the amounts of an effect to those at its account; `None` if they do not fit. It scans all effects, so it is
+    /// only for short transactions.
+    pub(crate) fn merge(&mut self, effect: AccountEffect) -> Option<()> {
+        let Some(known) = self.0.iter_mut().find(|known| known.place == effect.place) else {
+            self.0.push(effect);
+            return Some(());
+        };
+        known.debit = known.debit.checked_add(effect.debit)?;
+        known.credit = known.credit.checked_add(effect.credit)?;
+        Some(())
+    }
+
     pub(crate) fn as_slice(&self) -> &[AccountEffect] {
         &self.0
     }

@@ -200,32 +200,9 @@ impl Admission {
         self.wake_all(needs, None);
     }
 
-    /// Checks one side of a bundled transfer in the entry at `slot`, and reserves its amount if it can proceed. It
-    /// never waits, so any operation may wait for it.
-    pub(crate) fn hold_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) -> Admissibility {
-        let fit = self.in_doubt.hold_bundled(shards, effect);
-        if fit == Admissibility::Now {
-            shards.touch(effect.place, slot);
-        }
-        fit
-    }
-
     /// Prefetches into the CPU cache the data needed to release and post at several accounts.
     pub(crate) fn prefetch(&self, shards: &Shards, places: &[AccountRef]) {
         self.in_doubt.prefetch(shards, places);
-    }
-
-    /// Releases what [`Admission::hold_bundled`] has reserved, and wakes the operations that waited for it.
-    pub(crate) fn release_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect, slot: Slot) {
-        if self.in_doubt.release_bundled(shards, effect) {
-            self.wake_account(effect.place);
-        }
-        shards.touch(effect.place, slot);
-    }
-
-    /// As [`Admission::hold_bundled`], for a row of a snapshot.
-    pub(crate) fn load_bundled(&mut self, shards: &mut Shards, effect: &AccountEffect) -> Result<(), InvalidRow> {
-        self.in_doubt.load_bundled(shards, effect)
     }
 
     /// As [`Admission::hold`], for a row of a snapshot.

@@ -35,7 +35,7 @@ pub(crate) struct Turn {
 impl Turn {
     /// A new operation within this group.
     pub(crate) const LOCAL: Turn = Turn { position: QueuePosition::BACK, reserves: false };
-    /// A new prepare, or a side of a bundled transfer.
+    /// A new prepare, or a target's sides of a bundled item.
     pub(crate) const PREPARE: Turn = Turn { position: QueuePosition::BACK, reserves: true };
 
     pub(crate) fn at(self, position: QueuePosition) -> Turn {

@@ -1,445 +1,302 @@
-//! Applies bundles, whose transfers are prepared and resolved together.
+//! Applies a target's commands of a bundle. `bundle_decision` has those of the home, and `commit/bundles.rs` the
+//! invariants.
 //!
-//! A `Bundle` command votes on each transfer, and reserves the amount for each yes. A `BundleEnd` releases the
-//! reservations and posts the transfers that commit. Both run in small steps. `commit/bundles.rs` has the protocol and
-//! its invariants.
+//! A `Bundle` votes on each item, and reserves its sides for each yes. A `BundleEnd` releases all of them, and posts
+//! those that commit. Neither looks up an id, so neither waits for the history. Both run in small steps.
 
-use drachma_protocol::ids::{AccountId, BundleId, TransferId, TxnId};
-use drachma_protocol::message::command::{Bundle, BundleEnd, Verdict};
-use drachma_protocol::message::txn::{BundleRefusal, BundleRefusals, BundleVote};
-use drachma_protocol::model::{Grant, Reason, Transfer};
+use std::sync::Arc;
+
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::message::bundle::{Bundle, BundleEnd, BundleItem, BundleLeg, BundleRefusal, BundleVote};
+use drachma_protocol::model::{Grant, Sides};
 use drachma_protocol::planted::planted;
+use drachma_protocol::time::Moment;
+use drachma_protocol::wire::codec::{Decode, Reader};
 use smallvec::SmallVec;
 
-use super::transfer::{LOOKAHEAD, OperationError, check_content};
+use super::plain::OwnSides;
+use super::transfer::{LOOKAHEAD, OperationError};
 use crate::access::{AccessCheck, AccessError};
-use crate::admission::Admissibility;
-use crate::commit::bundles::{
-    BundledTransfer, OpenBundle, decode_header, decode_transfers, effect, is_recorded, transfers_of,
-};
-use crate::commit::table::{self, BundleEndRow, BundleRow, TransferRow};
-use crate::history::outcomes::PriorOutcome;
+use crate::admission::budget::LEGS_PER_STEP;
+use crate::admission::lock_set::LockSet;
+use crate::admission::order::Turn;
+use crate::commit::bundles::{HeldItem, OpenBundle};
+use crate::commit::table::{self, BundleEndRow, BundleRow};
 use crate::output::{ApplyOutput, TxnOutput};
 use crate::shards::AccountRef;
 use crate::shards::accounts::AccountLookup;
 use crate::shards::post::LocalPosting;
-use crate::shards::scope::visible_to;
 use crate::state::LedgerState;
 use crate::users::UserNumber;
 
-/// Transfers that are decoded, prepared or ended in one step.
-const TRANSFERS_PER_STEP: usize = 4;
+/// Items that are decoded, reserved or ended in one step.
+pub(super) const ITEMS_PER_STEP: usize = 4;
 
-/// A bundle that is being prepared.
+/// A bundle on which this group is voting.
 #[derive(Clone)]
 pub(super) struct BundlePreparation {
     bundle: Bundle,
-    /// The offset of the next transfer in the body, and the number of those not decoded yet.
+    users: Users,
+    /// The offset of the first item in the body that is not decoded yet.
     offset: usize,
-    undecoded: usize,
-    transfers: Vec<BundledTransfer>,
-    /// The accounts of the next transfers, in pairs, up to [`LOOKAHEAD`].
-    accounts: Vec<[AccountLookup; 2]>,
+    items: Vec<BundleItem>,
     next: usize,
-    looked_up: usize,
-    refused: BundleRefusals,
-    /// How many more transfers may be prepared between these two groups.
+    held: Vec<HeldItem>,
+    refused: Vec<(u32, BundleRefusal)>,
+    /// How many items may be held, besides those of the home's other bundles.
     capacity: usize,
-    /// Whether the bundle may already have ended here. It then gets no new votes, which could differ from the first
-    /// ones.
-    may_have_ended: bool,
 }
 
+/// A bundle that is being ended.
 #[derive(Clone)]
 pub(super) struct BundleResolution {
     end: BundleEnd,
-    open: OpenBundle,
-    /// The user of each of the bundle's grants.
-    users: SmallVec<[UserNumber; 4]>,
+    open: Arc<OpenBundle>,
+    users: Users,
     next: usize,
-    looked_up: usize,
-    /// The number of refusals passed so far.
-    refused: usize,
+    /// The number of commits passed so far.
+    committed: usize,
 }
 
-fn is_home(state: &LedgerState, id: BundleId) -> bool {
-    id.home == state.shards.group()
+/// The user of each of a bundle's grants.
+#[derive(Clone)]
+pub(super) struct Users(SmallVec<[UserNumber; 4]>);
+
+impl Users {
+    pub(super) fn new(state: &mut LedgerState, grants: &[Grant]) -> Users {
+        Users(grants.iter().map(|grant| state.users.number(grant.user())).collect())
+    }
+
+    pub(super) fn of(&self, grant_index: usize) -> UserNumber {
+        self.0.get(grant_index).copied().unwrap_or(UserNumber::NONE)
+    }
+}
+
+impl From<OperationError> for BundleRefusal {
+    fn from(error: OperationError) -> BundleRefusal {
+        match error {
+            OperationError::Rejected(rejection) => BundleRefusal::No(rejection),
+            OperationError::Moved => BundleRefusal::Moved,
+            OperationError::Busy => BundleRefusal::Later,
+        }
+    }
+}
+
+impl From<AccessError> for BundleRefusal {
+    fn from(error: AccessError) -> BundleRefusal {
+        match error {
+            AccessError::Denied => BundleRefusal::Denied,
+            AccessError::Undecided | AccessError::Elsewhere => BundleRefusal::Later,
+        }
+    }
+}
+
+/// Loads the rows of accounts into the CPU cache together, so that the misses overlap.
+pub(super) fn warm_accounts(state: &LedgerState, accounts: impl Iterator<Item = AccountId>) {
+    let mut ids = SmallVec::<[AccountId; LOOKAHEAD]>::new();
+    ids.extend(accounts.take(2 * LOOKAHEAD));
+    let mut places = SmallVec::<[AccountRef; LOOKAHEAD]>::new();
+    places.extend(state.shards.likely_rows(&ids).flatten());
+    state.admission.prefetch(&state.shards, &places);
+}
+
+fn own_accounts(BundleLeg { transfer, sides, .. }: &BundleLeg) -> [Option<AccountId>; 2] {
+    [(*sides != Sides::Credit).then_some(transfer.debit), (*sides != Sides::Debit).then_some(transfer.credit)]
 }
 
 impl BundlePreparation {
-    /// Begins to prepare a bundle, or repeats the votes.
+    /// Begins to vote on a bundle, unless its votes follow from its id.
     pub(super) fn open(
         state: &mut LedgerState,
         bundle: Bundle,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<BundlePreparation>> {
         let id = bundle.id;
-        // A closed group is about to be deleted, so it could not keep its votes. The home answers for it once it learns
-        // of the closing.
-        if state.moves.is_closed || id.home == id.target || ![id.home, id.target].contains(&state.shards.group()) {
-            return None;
-        }
-
-        let is_home = is_home(state, id);
+        let count = bundle.checked_count().filter(|_| id.target == state.shards.group() && id.home != id.target)?;
         let bundles = &state.commits.bundles;
-        let stale = planted!(Bug::LateBundlePrepared => false, else is_home && id.ballot != state.clock.leader);
-        let row = table::bundle(stale, bundles.open(id).is_some(), bundles.has_ended(id));
+        let first_vote = bundles.open(id).map(|open| open.vote.clone());
+        let is_late = planted!(Bug::VotedAfterEnd => false, else bundles.is_behind_mark(id));
+        let row = table::bundle(first_vote.is_some(), is_late, bundles.is_full_for(id.home));
+        let capacity = state.limits.in_doubt_per_group.saturating_sub(bundles.held_for(id.home));
         state.commits.count_row(row.row());
-        match row {
-            BundleRow::Stale | BundleRow::Over => return None,
-            BundleRow::Repeated => {
-                let vote = state.commits.bundles.open(id).expect("a repeated bundle is prepared").vote.clone();
-                outputs.push(ApplyOutput::Txn(TxnOutput::BundleVoted(vote)));
-                return None;
+        let vote = match row {
+            BundleRow::Repeated => first_vote.expect("a repeated bundle is open"),
+            BundleRow::Late => bundle.refuse(BundleRefusal::Later),
+            BundleRow::Full => bundle.refuse(BundleRefusal::Full),
+            BundleRow::Fresh => {
+                return Some(Box::new(BundlePreparation {
+                    users: Users::new(state, bundle.by.all()),
+                    bundle,
+                    offset: 0,
+                    items: Vec::with_capacity(count),
+                    next: 0,
+                    held: Vec::with_capacity(count),
+                    refused: Vec::new(),
+                    capacity: planted!(Bug::BundlesUnbounded => usize::MAX, else capacity),
+                }));
             }
-            BundleRow::Fresh => {}
-        }
-
-        let (offset, undecoded) = decode_header(&bundle)?;
-        if !is_home && state.commits.bundles.is_full_for(id.home) {
-            // Do not vote: the vote would not be stored, so a duplicate might get a different one. The home will send
-            // the bundle again.
-            return None;
-        }
-        let transfers = Vec::with_capacity(undecoded);
-        let accounts = Vec::new();
-        let refused = BundleRefusals::new();
-        let capacity = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
-        let may_have_ended = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.may_have_ended(id));
-        Some(Box::new(BundlePreparation {
-            bundle,
-            offset,
-            undecoded,
-            transfers,
-            accounts,
-            next: 0,
-            looked_up: 0,
-            refused,
-            capacity,
-            may_have_ended,
-        }))
+        };
+        outputs.push(ApplyOutput::Txn(TxnOutput::BundleVoted(vote)));
+        None
     }
 
-    /// Performs the next step of preparing a bundle; returns `None` after the last.
+    /// Performs the next step; returns `None` after the last.
     pub(super) fn step(
         mut self: Box<BundlePreparation>,
         state: &mut LedgerState,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<BundlePreparation>> {
-        if self.undecoded > 0 {
-            let count = self.undecoded.min(TRANSFERS_PER_STEP);
-            // Decode everything before voting, so that a malformed bundle can be dropped without any effect.
-            decode_transfers(&self.bundle.body, &mut self.offset, count, &mut self.transfers).ok()?;
-            self.undecoded -= count;
-            if self.undecoded > 0 || self.transfers.len() > TRANSFERS_PER_STEP {
-                return Some(self);
+        // Decode everything before voting, so that a malformed bundle is dropped without reserving anything.
+        let count = self.bundle.count as usize;
+        if self.items.len() < count {
+            let mut reader = Reader::new(&self.bundle.body[self.offset..]);
+            for _ in 0..ITEMS_PER_STEP.min(count - self.items.len()) {
+                self.items.push(BundleItem::decode(&mut reader).ok()?);
             }
-        }
-        if self.next == 0 && self.offset != self.bundle.body.len() {
-            return None;
+            self.offset = self.bundle.body.len() - reader.remaining();
+            return (self.items.len() < count || self.offset == self.bundle.body.len()).then_some(self);
         }
 
-        // Look up the next few transfers together, and pause if that needs pages from disk.
-        let is_home = is_home(state, self.bundle.id);
-        if self.next == self.looked_up {
-            state.history.unpin_pages();
-            let ahead = &self.transfers[self.next..self.transfers.len().min(self.next + LOOKAHEAD)];
-            self.looked_up += ahead.len();
-            self.accounts.clear();
-            BundlePreparation::look_up(state, ahead, is_home, &mut self.accounts);
-            if state.history.lacks_pages() {
-                return Some(self);
-            }
+        if self.next.is_multiple_of(LOOKAHEAD) {
+            let legs = self.items[self.next..].iter().take(LOOKAHEAD).flat_map(|item| &item.legs);
+            warm_accounts(state, legs.flat_map(own_accounts).flatten());
         }
-
-        for _ in 0..TRANSFERS_PER_STEP.min(self.transfers.len() - self.next) {
-            let bundled = &mut self.transfers[self.next];
-            let at = self.next % LOOKAHEAD;
-            let by = self.bundle.by.of(self.next as u32);
-            let account = self.accounts[at / 2][at % 2];
-            let vote = BundlePreparation::vote(
-                state,
-                self.bundle.id,
-                bundled,
-                by,
-                account,
-                self.capacity > 0,
-                self.may_have_ended,
-            );
-            bundled.in_progress = is_home && vote.map_or_else(is_recorded, |_| true);
-            if bundled.in_progress {
-                state.commits.bundles.begin(TxnId::from(&bundled.transfer));
-            }
-            match vote {
-                Ok(held) => {
-                    bundled.place = Some(held);
-                    self.capacity -= 1;
-                }
-                Err(refusal) => self.refused.push((self.next as u32, refusal)),
+        for _ in 0..ITEMS_PER_STEP.min(count - self.next) {
+            let position = self.next as u32;
+            match self.reserve(state, position) {
+                Ok(item) => self.held.push(item),
+                Err(refusal) => self.refused.push((position, refusal)),
             }
             self.next += 1;
         }
-        if self.next < self.transfers.len() {
+        if self.next < count {
             return Some(self);
         }
 
-        // Store the votes even if all are refusals, so that a duplicate of the bundle gets the same ones.
-        let BundlePreparation { bundle, transfers, refused, .. } = *self;
-        debug_assert_eq!(
-            transfers.iter().filter(|bundled| bundled.place.is_none()).count(),
-            refused.len(),
-            "each transfer is either reserved or refused"
-        );
-        let vote = BundleVote { id: bundle.id, at: state.clock.tick(), refused };
+        // The timestamp is taken last, so that the commits sort after everything that the votes relied on.
+        let BundlePreparation { bundle, held, refused, .. } = *self;
+        let vote = BundleVote { id: bundle.id, count: bundle.count, at: state.clock.tick(), refused };
         outputs.push(ApplyOutput::Txn(TxnOutput::BundleVoted(vote.clone())));
-        planted!(Bug::VotesForgotten => if !is_home && vote.refused.len() == transfers.len() { return None }, else {});
-        state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
+        // Refusals alone need no record. A copy of the bundle may get other votes, but the home counts only one set,
+        // and either set is true.
+        if !held.is_empty() {
+            state.commits.bundles.insert(OpenBundle { bundle, vote, held });
+        }
         None
     }
 
-    /// Looks up this group's accounts of several transfers, in pairs, and prefetches the outcomes of their ids.
-    fn look_up(
-        state: &mut LedgerState,
-        transfers: &[BundledTransfer],
-        is_home: bool,
-        found: &mut Vec<[AccountLookup; 2]>,
-    ) {
-        let txns: SmallVec<[TxnId; LOOKAHEAD]> =
-            transfers.iter().map(|bundled| TxnId::from(&bundled.transfer)).collect();
-        state.history.prefetch_all(&txns);
-        let own = |bundled: &BundledTransfer| if is_home { bundled.transfer.debit } else { bundled.transfer.credit };
-        let pair = |pair: &[BundledTransfer]| [own(&pair[0]), own(&pair[pair.len() - 1])];
-        let accounts: SmallVec<[[AccountId; 2]; LOOKAHEAD]> = transfers.chunks(2).map(pair).collect();
-        state.shards.lookup_all(&accounts, found);
-    }
-
-    /// Votes on a transfer of a bundle. With a yes vote, holds what it needs at this group's account.
-    fn vote(
-        state: &mut LedgerState,
-        id: BundleId,
-        BundledTransfer { transfer, .. }: &BundledTransfer,
-        by: &Grant,
-        account: AccountLookup,
-        has_capacity: bool,
-        may_have_ended: bool,
-    ) -> Result<AccountRef, BundleRefusal> {
-        let txn = TxnId::from(transfer);
-        let is_home = is_home(state, id);
-        // The home guarantees that only one operation is in progress per id. But the target may still hold an earlier
-        // attempt whose decision has not arrived.
-        let has_rival = if is_home { state.is_in_progress(txn) } else { state.commits.held(txn).is_some() };
-        let known = state.history.prior_transfer_outcome(transfer);
-        let mut place = None;
-        let account =
-            visible_to(&state.shards, Some(by), if is_home { transfer.debit } else { transfer.credit }, account);
-        let accounts = if is_home { [account, AccountLookup::Remote] } else { [AccountLookup::Remote, account] };
-        let row = match AccessCheck::cross_group(state, by).transfer(transfer, accounts) {
-            Err(AccessError::Denied) => TransferRow::Denied,
-            Err(AccessError::Undecided | AccessError::Elsewhere) => TransferRow::Later,
-            Ok(()) if may_have_ended => table::transfer(known, has_rival, || TransferRow::Later),
-            Ok(()) => table::transfer(known, has_rival, || {
-                match BundlePreparation::hold(state, id, transfer, account, has_capacity) {
-                    Ok(held) => {
-                        place = Some(held);
-                        TransferRow::Yes
-                    }
-                    Err(row) => row,
-                }
-            }),
-        };
-        state.commits.count_row(row.row());
-        if let Some(refusal) = row.refusal() {
-            return Err(refusal);
+    /// Votes on an item, and reserves its sides if the vote is yes.
+    fn reserve(&self, state: &mut LedgerState, position: u32) -> Result<HeldItem, BundleRefusal> {
+        let item = &self.items[position as usize];
+        let grant = self.bundle.by.of(position);
+        let user = self.users.of(self.bundle.by.grant_index(position));
+        if !state.admission.budget.try_spend(user, item.legs.len() / LEGS_PER_STEP) {
+            return Err(BundleRefusal::Later);
         }
-        Ok(place.expect("a yes vote holds something"))
-    }
-
-    /// Checks this group's side of a transfer, and reserves the amount. Fails with the vote if that is not yes.
-    fn hold(
-        state: &mut LedgerState,
-        id: BundleId,
-        transfer: &Transfer,
-        account: AccountLookup,
-        has_capacity: bool,
-    ) -> Result<AccountRef, TransferRow> {
-        let is_home = is_home(state, id);
-        let own = if is_home { transfer.debit } else { transfer.credit };
-
-        // Check ownership first, because only the group that owns an id may record its rejection.
-        if account == AccountLookup::Remote {
-            return Err(TransferRow::Moved);
+        for leg in &item.legs {
+            // Only this group knows the ledgers of its accounts, so the home cannot have checked the rights to them.
+            let look_up = |own: Option<AccountId>| own.map_or(AccountLookup::Remote, |own| state.shards.lookup(own));
+            AccessCheck::cross_group(state, grant).transfer(&leg.transfer, own_accounts(leg).map(look_up))?;
+            // New reservations must not keep a shard from draining.
+            if own_accounts(leg).into_iter().flatten().any(|own| state.shards.account_restriction([own]).is_some()) {
+                return Err(BundleRefusal::Later);
+            }
         }
-        if state.shards.account_restriction([own]).is_some() {
-            return Err(TransferRow::Later);
+        let OwnSides { legs, effects, .. } = OwnSides::of_item(state, item, grant)?.admitted(state, Turn::PREPARE)?;
+        if self.held.len() >= self.capacity {
+            return Err(BundleRefusal::Later);
         }
-
-        if transfer.id == TransferId(0) {
-            return Err(TransferRow::No(Reason::ZeroId));
-        }
-        if let Err(OperationError::Rejected(rejection)) = check_content(state, transfer) {
-            return Err(TransferRow::No(rejection.reason));
-        }
-        let AccountLookup::Local(place) = account else {
-            return Err(match state.missing_account_error(own) {
-                OperationError::Rejected(rejection) => TransferRow::No(rejection.reason),
-                OperationError::Moved | OperationError::Busy => TransferRow::Later,
-            });
-        };
-        if state.shards.row(place).ledger != transfer.ledger {
-            return Err(TransferRow::No(Reason::LedgerMismatch));
-        }
-
-        if !has_capacity {
-            return Err(TransferRow::Later);
-        }
-        let effect = effect(id, is_home, transfer, place);
-        match state.admission.hold_bundled(&mut state.shards, &effect, state.clock.applied) {
-            Admissibility::Now => Ok(place),
-            Admissibility::Later => Err(TransferRow::Later),
-            Admissibility::Never(reason) => Err(TransferRow::No(reason)),
-        }
+        let txn = item.txn();
+        state.admission.hold(&mut state.shards, &LockSet::from(effects), txn, state.clock.applied);
+        Ok(HeldItem { position, txn, is_payment: item.payment.is_some(), legs })
     }
 }
 
 impl BundleResolution {
-    /// Begins to end a bundle, or acknowledges an end that was applied before.
+    /// Begins to end a bundle, or acknowledges an end that has nothing left to do.
     pub(super) fn open(
         state: &mut LedgerState,
         end: BundleEnd,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<BundleResolution>> {
         let id = end.id;
-        let is_home = is_home(state, id);
-        let open = state.commits.bundles.open(id);
-        // An end without a moment aborts a bundle that its home does not know. Only a target can receive such an end.
-        let fits = |open: &OpenBundle| open.agrees_with(&end) && (!is_home || end.at.is_some());
-        let row = table::bundle_end(is_home, open.map(fits), || BundleResolution::is_posted(state, &end));
+        if id.target != state.shards.group() || id.home == id.target {
+            return None;
+        }
+        let bundles = &state.commits.bundles;
+        let fits = bundles.open(id).map(|open| open.agrees_with(&end));
+        let row = table::bundle_end(fits, !end.commits.is_empty(), bundles.is_behind_mark(id));
         state.commits.count_row(row.row());
-        match row {
-            BundleEndRow::Second | BundleEndRow::Unknown | BundleEndRow::Contradiction => None,
-            BundleEndRow::Acknowledge => {
-                outputs.push(ApplyOutput::Txn(TxnOutput::BundleEnded(end)));
-                None
-            }
-            BundleEndRow::End => {
-                let open = state.commits.bundles.remove(id).expect("the bundle was just looked up");
-                let users = open.bundle.by.all().iter().map(|grant| state.users.number(grant.user())).collect();
-                Some(Box::new(BundleResolution { end, open, users, next: 0, looked_up: 0, refused: 0 }))
-            }
+        if matches!(row, BundleEndRow::Unknown | BundleEndRow::Contradiction) {
+            return None;
         }
+        state.commits.bundles.raise_mark(id);
+        let Some(open) = state.commits.bundles.remove(id) else {
+            outputs.push(ApplyOutput::Txn(TxnOutput::BundleEnded(id)));
+            return None;
+        };
+        let users = Users::new(state, open.bundle.by.all());
+        Some(Box::new(BundleResolution { end, open, users, next: 0, committed: 0 }))
     }
 
-    /// Whether every transfer that an end commits is posted here. An end without the bundle's body passes only if it
-    /// commits nothing.
-    fn is_posted(state: &LedgerState, end: &BundleEnd) -> bool {
-        if end.at.is_none() || end.refused.len() == end.count as usize {
-            return true;
-        }
-        let bundle = Bundle { id: end.id, count: end.count, body: end.body.clone(), ..Bundle::default() };
-        let Some(transfers) = transfers_of(&bundle) else { return false };
-        let is_refused = |index: u32| end.refused.iter().any(|(refused, _)| *refused == index);
-        let mut commits = (0..).zip(&transfers).filter(|(index, _)| !is_refused(*index));
-        commits.all(|(_, bundled)| state.history.prior_transfer_outcome(&bundled.transfer) == PriorOutcome::Committed)
-    }
-
-    /// Performs the next step of ending a bundle; returns `None` after the last.
+    /// Performs the next step; returns `None` after the last.
     pub(super) fn step(
         mut self: Box<BundleResolution>,
         state: &mut LedgerState,
         outputs: &mut Vec<ApplyOutput>,
     ) -> Option<Box<BundleResolution>> {
-        // Prefetch for the next few transfers, and pause if that needs pages from disk.
-        if self.next == self.looked_up {
-            let ahead = &self.open.transfers[self.next..self.open.transfers.len().min(self.next + LOOKAHEAD)];
-            let txns: SmallVec<[TxnId; LOOKAHEAD]> =
-                ahead.iter().map(|bundled| TxnId::from(&bundled.transfer)).collect();
-            let places: SmallVec<[AccountRef; LOOKAHEAD]> = ahead.iter().filter_map(|bundled| bundled.place).collect();
-            state.admission.prefetch(&state.shards, &places);
-            state.history.posted().warm_for_insert(&txns);
-            self.looked_up += ahead.len();
-            state.history.unpin_pages();
-            // Only a rejection looks up its id again.
-            let refused = self.end.refused[self.refused..].iter().map(|(index, _)| *index as usize - self.next);
-            for txn in refused.map_while(|at| txns.get(at)) {
-                state.history.prefetch(*txn);
-            }
-            if state.history.lacks_pages() {
-                return Some(self);
-            }
+        let rest = &self.open.held[self.next..];
+        if self.next.is_multiple_of(LOOKAHEAD) {
+            warm_held(state, &rest[..rest.len().min(LOOKAHEAD)]);
         }
-
-        for _ in 0..TRANSFERS_PER_STEP.min(self.open.transfers.len() - self.next) {
-            let refused = self.end.refused.get(self.refused).filter(|(index, _)| *index as usize == self.next);
-            let verdict = refused.map_or(Verdict::Commit, |(_, verdict)| *verdict);
-            self.refused += usize::from(refused.is_some());
-            let by =
-                self.users.get(self.open.bundle.by.grant_index(self.next as u32)).copied().unwrap_or(UserNumber::NONE);
-            BundleResolution::end_one(state, &self.end, &self.open.transfers[self.next], verdict, by);
+        for item in rest.iter().take(ITEMS_PER_STEP) {
+            // Releasing before posting is safe: the woken operations run only after this step.
+            let effects = item.effects().expect("what was reserved does not overflow");
+            state.admission.release(&mut state.shards, &LockSet::from(effects), item.txn, state.clock.applied);
+            let next_commit = self.end.commits.get(self.committed);
+            if let Some(commit) = next_commit.filter(|commit| commit.position == item.position) {
+                let user = self.users.of(self.open.bundle.by.grant_index(item.position));
+                state.admission.budget.charge(user, item.legs.len() / LEGS_PER_STEP);
+                post(state, item, self.end.moment_of(*commit), user);
+                self.committed += 1;
+            }
             self.next += 1;
         }
-        if self.next < self.open.transfers.len() {
+        if self.next < self.open.held.len() {
             return Some(self);
         }
-        // `agrees_with` has checked that the indexes of the refusals ascend and lie within the bundle.
-        assert_eq!(self.refused, self.end.refused.len(), "every refusal was applied to its transfer");
-
-        // The home keeps the end until the target acknowledges it. The target keeps only the id, to recognise late
-        // duplicates.
-        let BundleResolution { end, open, .. } = *self;
-        let end = BundleEnd { body: open.bundle.body, ..end };
-        if is_home(state, end.id) {
-            state.commits.bundles.keep_end(end.clone());
-        } else {
-            state.commits.bundles.record_end(end.id);
-        }
-        outputs.push(ApplyOutput::Txn(TxnOutput::BundleEnded(end)));
+        assert_eq!(self.committed, self.end.commits.len(), "every commit is posted");
+        outputs.push(ApplyOutput::Txn(TxnOutput::BundleEnded(self.end.id)));
         None
     }
+}
 
-    /// Releases the reservation of one transfer, and applies its verdict.
-    fn end_one(state: &mut LedgerState, end: &BundleEnd, bundled: &BundledTransfer, verdict: Verdict, by: UserNumber) {
-        let is_home = is_home(state, end.id);
-        let transfer = &bundled.transfer;
-        let txn = TxnId::from(&bundled.transfer);
-        let verdict = if end.at.is_none() { Verdict::Abort } else { verdict };
-        if let Some(place) = bundled.place {
-            let effect = effect(end.id, is_home, transfer, place);
-            state.admission.release_bundled(&mut state.shards, &effect, state.clock.applied);
-        }
-        if bundled.in_progress {
-            state.commits.bundles.end(txn);
-        }
+fn warm_held(state: &LedgerState, items: &[HeldItem]) {
+    let mut places = SmallVec::<[AccountRef; LOOKAHEAD]>::new();
+    places.extend(items.iter().flat_map(|item| &item.legs).flat_map(|leg| leg.places()).take(2 * LOOKAHEAD));
+    state.admission.prefetch(&state.shards, &places);
+    let mut raw = SmallVec::<[_; LOOKAHEAD]>::new();
+    raw.extend(items.iter().filter(|item| !item.is_payment).map(|item| item.txn));
+    state.history.posted().warm_for_insert(&raw);
+}
 
-        // A conflict is no outcome: the id may have committed with other content, whose decision is still to come.
-        if !verdict.is_final() {
-            return;
-        }
-        // The target may still hold an earlier attempt under this id. Its home must have ended it, or it would not have
-        // bundled the id. Release it before the id gets its outcome.
-        if planted!(Bug::OutcomeLeavesHeld => false, else !is_home && state.commits.held(txn).is_some()) {
-            state.release_attempt(txn);
-        }
-
-        let stamp = state.clock.stamp_decided(end.at.unwrap_or_default(), by, txn);
-        match verdict {
-            Verdict::Commit => {
-                // Without a reservation, the transfer had committed here before, and this bundle was a duplicate.
-                let Some(place) = bundled.place else { return };
-                let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
-                let posting = LocalPosting::new(*transfer, bundled.checksum, places).expect("one account is here");
-                // Post even if the id has an outcome by now. That can have arrived with the debit account, and does not
-                // mean that this side was posted.
-                state.post_all(&[posting.with_outcome()], stamp, None);
-            }
-            Verdict::Reject(rejection) if !is_home => {
-                state.history.pin(txn, Some(transfer.digest()), Some(rejection), None, stamp);
-            }
-            Verdict::Reject(rejection) => {
-                if state.view().outcome(txn).is_none() {
-                    state.record_outcome(txn, Some(transfer.digest()), Some(rejection), stamp);
-                }
-            }
-            Verdict::Abort => {}
-        }
+/// Posts this group's sides of an item that has committed.
+fn post(state: &mut LedgerState, item: &HeldItem, at: Moment, by: UserNumber) {
+    // An attempt may still be held under the id. It cannot commit, because the id has its outcome at the home.
+    let is_of_other_home = state.commits.held(item.txn).is_some_and(|held| held.attempt.home != state.shards.group());
+    if planted!(Bug::OutcomeLeavesHeld => false, else is_of_other_home) {
+        state.release_attempt(item.txn);
     }
+    let stamp = state.clock.stamp_decided(at, by, item.txn);
+    if item.is_payment {
+        return state.post_payment(&item.legs, stamp);
+    }
+    // The row is also the outcome of the id, so that a recovery finds both together. It is posted even if the id has an
+    // outcome by now. That can have arrived with the debit account, and does not mean that this side was posted.
+    let leg = item.legs[0];
+    let posting = LocalPosting::new(leg.transfer, leg.transfer.checksum(), (leg.debit, leg.credit));
+    let posting = posting.expect("a leg has an account here");
+    // Only a faulty home commits an id that this group is deciding itself, and that decision must stay the first.
+    let is_deciding = state.is_deciding(item.txn) || state.commits.is_nested(item.txn);
+    state.post_all(&[if is_deciding { posting } else { posting.with_outcome() }], stamp, None);
 }

@@ -1,8 +1,8 @@
 //! Applies `Close`, which permanently ends a group once no other group needs it.
 //! `actors/src/two_phase_commit/closed.rs` explains what other groups conclude from it.
 //!
-//! A closed group refuses offers and bundles. Everything else needs a shard: without one, a `Begin` is void, a
-//! `Prepare` gets no yes, and nothing waits.
+//! A closed group refuses offers. Everything else needs a shard: without one, a `Begin` is void, neither a `Prepare`
+//! nor a bundle gets a yes, and nothing waits. The marks of bundles are permanent, so they do not count.
 
 use drachma_protocol::message::members::CloseResult;
 use drachma_protocol::planted::planted;
@@ -15,7 +15,7 @@ pub(super) fn close(state: &mut LedgerState) -> CloseResult {
         return CloseResult::HasShards;
     }
     let LedgerState { commits, admission, moves, .. } = state;
-    let holds = commits.held_len() > 0 || commits.bundles.has_votes() || admission.queue().len() > 0;
+    let holds = commits.held_len() > 0 || commits.bundles.held_len() > 0 || admission.queue().len() > 0;
     let has_records = commits.records_len() > 0 || commits.bundles.ends_len() > 0 || !moves.departures.is_empty();
     if holds || planted!(Bug::ClosedWithRecord => false, else has_records) {
         return CloseResult::Busy;

@@ -113,13 +113,13 @@ fn may_coordinate(shards: &Shards, Begin { txn, attempt, participants, .. }: &Be
             && moves::attempt_restriction(shards, participants.share(home), action).is_none()
 }
 
-/// Whether an operation that this group decides is in progress under the id. No correct peer can be deciding the id at
-/// the same time.
-fn is_deciding(state: &LedgerState, txn: TxnId) -> bool {
-    state.commits.is_undecided(txn) || state.admission.queue().position_of(txn).is_some()
-}
-
 impl LedgerState {
+    /// Whether an operation that this group decides is in progress under the id. No correct peer can be deciding the id
+    /// at the same time.
+    pub(super) fn is_deciding(&self, txn: TxnId) -> bool {
+        self.commits.is_undecided(txn) || self.admission.queue().position_of(txn).is_some()
+    }
+
     /// Outputs a vote of this group. If it is the coordinator, also stores the vote in its record, because a new leader
     /// has no other source for it.
     fn cast_vote(&mut self, txn: TxnId, attempt: Attempt, action: &Action, vote: VoteKind) -> ApplyOutput {
@@ -152,8 +152,7 @@ impl LedgerState {
         let record = self.commits.compare_record(txn, attempt);
         let live = matches!(record, RecordState::Live | RecordState::LiveOther);
         let is_held_or_nested = self.commits.held(txn).is_some() || self.commits.is_nested(txn);
-        let bundled = planted!(Bug::BundlesNotSeen => false, else self.commits.bundles.is_in_progress(txn));
-        let has_rival = self.admission.queue().position_of(txn).is_some() || bundled || (!live && is_held_or_nested);
+        let has_rival = self.admission.queue().position_of(txn).is_some() || (!live && is_held_or_nested);
         let row = if may_coordinate(&self.shards, &begin, &decoded.action) {
             table::begin(attempt.ballot == self.clock.leader, known, record, has_rival)
         } else {
@@ -246,7 +245,7 @@ impl LedgerState {
         let vote = if action.txn(self.shards.map()) != txn {
             Some(VoteKind::No(Reason::IdConflict.into()))
         } else {
-            let own = is_deciding(self, txn);
+            let own = self.is_deciding(txn);
             let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
             let known =
                 planted!(Bug::CreditUnchecked => PriorOutcome::Open, else self.view().prior_outcome(txn, digest));
@@ -577,7 +576,7 @@ impl LedgerState {
             return; // This group decides it.
         }
 
-        let own = is_deciding(self, txn);
+        let own = self.is_deciding(txn);
         let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
         // A held attempt takes precedence over a stored outcome.
         let outcome = if held == HeldAttempt::Nothing { self.view().outcome(txn) } else { None };
@@ -650,12 +649,11 @@ impl LedgerState {
             else {}
         );
 
-        // This group alone cannot stop a bundled transfer, which commits by its votes, or a transfer inside another
-        // prepared transaction. And a frozen shard takes no new outcome. All of these end soon, so the client should
-        // retry.
+        // This group alone cannot stop a transfer inside another prepared transaction. And a frozen shard takes no new
+        // outcome. Both end soon, so the client should retry.
         let is_frozen =
             outcome.is_none() && self.shards.account_restriction([txn.first]) == Some(MoveRestriction::Frozen);
-        if self.commits.is_nested(txn) || self.commits.bundles.is_in_progress(txn) || is_frozen {
+        if self.commits.is_nested(txn) || is_frozen {
             return CommandResult::Refused(RefusalReason::Overloaded);
         }
 

@@ -1,7 +1,7 @@
 //! Applies a transaction's updates of account controls, and asserts that its transfers have obeyed the previous
 //! controls.
 
-use drachma_protocol::model::{Operation, Transaction, Transition, Update};
+use drachma_protocol::model::{Operation, Transition, Update};
 use drachma_protocol::placement::ParticipantShare;
 use smallvec::SmallVec;
 
@@ -28,13 +28,13 @@ impl<'a> PendingUpdates<'a> {
     pub(super) fn of(
         shards: &mut Shards,
         listed: Option<ParticipantShare<'_>>,
-        transaction: &'a Transaction,
+        operations: &'a [Operation],
         posts: &[LocalPosting],
     ) -> PendingUpdates<'a> {
         let scope = shards.scope(listed);
         let mut pending = PendingUpdates::default();
         let here = |account| if let AccountLookup::Local(place) = scope.lookup(account) { Some(place) } else { None };
-        for operation in &transaction.operations {
+        for operation in operations {
             match operation {
                 Operation::Update(update) => pending.updates.extend(here(update.account).map(|place| (place, update))),
                 Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) => {

@@ -1,5 +1,6 @@
 //! Decodes and hashes the transactions of upcoming entries on a background thread, while they are being synced and
-//! earlier entries are being applied. They are in the commands of clients, and in each `Begin` and `Prepare`.
+//! earlier entries are being applied. They are in the commands of clients, and in each `Begin`, `Prepare` and
+//! `BundleDecide`.
 //!
 //! That thread only fills a cache: for a position in an entry, what the bytes there decode to. Applying takes the same
 //! steps with and without it, and never waits for it. If it is late, applying decodes the rest of the command itself,
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use drachma_protocol::ids::Slot;
 use drachma_protocol::log::entry;
 use drachma_protocol::message::command::{Begin, ClientCommand, Command, CommandKind, Entry, Prepare, Submission};
-use drachma_protocol::model::{Action, ContentDigest, Decision, EncodedAction, Record, Transaction};
+use drachma_protocol::model::{Action, ContentDigest, Decision, EncodedAction, Record, Transaction, Transfer};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 use crate::history::records::EncodedRecord;
@@ -62,6 +63,33 @@ pub(crate) struct DecodedAction {
     pub(super) digest: ContentDigest,
     /// See [`DecodedTransaction::record`].
     pub(super) record: Option<Arc<EncodedRecord>>,
+}
+
+/// An item of a `BundleDecide`.
+#[derive(Clone)]
+pub(super) enum DecodedItem {
+    Transfer(Transfer),
+    Payment(DecodedTransaction),
+}
+
+impl DecodedItem {
+    pub(super) fn transfers(&self) -> impl Iterator<Item = &Transfer> {
+        let (single, payment) = match self {
+            DecodedItem::Transfer(transfer) => (Some(transfer), None),
+            DecodedItem::Payment(payment) => (None, Some(&payment.transaction)),
+        };
+        single.into_iter().chain(payment.into_iter().flat_map(|transaction| transaction.transfers()))
+    }
+}
+
+/// Reads a bundled raw transfer. For a payment, it returns `None`, and stops where the transaction begins.
+fn read_raw_item(reader: &mut Reader<'_>) -> Result<Option<Transfer>, DecodeError> {
+    reader.array_of(2)?;
+    match reader.uint()? {
+        Action::TRANSFER_TAG => Transfer::decode(reader).map(Some),
+        Action::TRANSACTION_TAG => Ok(None),
+        tag => Err(DecodeError::Tag(tag)),
+    }
 }
 
 /// A transaction that was decoded ahead.
@@ -126,6 +154,9 @@ impl DecodedEntry {
             Command::Client(Submission { command, .. }) => {
                 Box::new(decode_body(command, end, commit).take_while(move |_| self.is_wanted(end)))
             }
+            Command::BundleDecide(decide) => {
+                Box::new(decode_bundle(decide.body, end, commit).take_while(move |_| self.is_wanted(end)))
+            }
             Command::StepBatch(batch) => {
                 let mut steps = batch.steps();
                 let located = std::iter::from_fn(move || Some((steps.next()?, end - steps.remaining())));
@@ -162,15 +193,28 @@ fn decode_body(command: ClientCommand, end: usize, commit: Decision) -> impl Ite
     let mut reader = Reader::new(&body);
     let count = if kind == CommandKind::Transaction { 1 } else { reader.array_len().unwrap_or(0) };
     let mut left = reader.remaining();
-    (0..count).map_while(move |_| {
-        let key = end - left;
-        let from = &body[body.len() - left..];
-        let mut reader = Reader::new(from);
-        let mut decoded = DecodedTransaction::read(&mut reader, from).ok()?;
-        decoded.record = encode_record(&decoded.transaction, commit);
+    (0..count).map_while(move |_| decode_next(&body, &mut left, end, commit))
+}
+
+/// Decodes the payments of a `BundleDecide` that ends at `end`, until an item is malformed.
+fn decode_bundle(body: Bytes, end: usize, commit: Decision) -> impl Iterator<Item = CachedTransaction> {
+    let mut left = body.len();
+    std::iter::from_fn(move || {
+        let mut reader = Reader::new(&body[body.len() - left..]);
+        while read_raw_item(&mut reader).ok()?.is_some() {}
         left = reader.remaining();
-        Some(CachedTransaction { key, len: from.len() - left, decoded })
+        decode_next(&body, &mut left, end, commit)
     })
+}
+
+/// Decodes the transaction that begins `left` bytes before the end of a body, and advances past it.
+fn decode_next(body: &[u8], left: &mut usize, end: usize, commit: Decision) -> Option<CachedTransaction> {
+    let from = &body[body.len() - *left..];
+    let mut reader = Reader::new(from);
+    let mut decoded = DecodedTransaction::read(&mut reader, from).ok()?;
+    decoded.record = encode_record(&decoded.transaction, commit);
+    *left = reader.remaining();
+    Some(CachedTransaction { key: end - from.len(), len: from.len() - *left, decoded })
 }
 
 /// Decodes the transaction of a `Begin` or `Prepare` that ends at `end`.
@@ -209,13 +253,14 @@ fn action_of(command: &Command) -> Option<&EncodedAction> {
     }
 }
 
-/// Does not search bundles, because this also runs on the applying thread.
+/// Searches neither step batches nor bundles, because this also runs on the applying thread.
 fn may_have_transactions(command: &Command) -> bool {
     match command {
         Command::Client(Submission { command, .. }) => {
             matches!(command.kind, CommandKind::Transaction | CommandKind::TransactionsAtOnce)
         }
         Command::StepBatch(_) => true,
+        Command::BundleDecide(decide) => matches!(read_raw_item(&mut Reader::new(&decide.body)), Ok(None)),
         other => action_of(other).is_some_and(EncodedAction::is_transaction),
     }
 }
@@ -242,11 +287,19 @@ impl CommandEnd {
         }
     }
 
+    /// As [`CommandEnd::transaction`], for the next item of a `BundleDecide`.
+    pub(super) fn bundled_item(&self, reader: &mut Reader<'_>, from: &[u8]) -> Result<DecodedItem, DecodeError> {
+        if let Some(transfer) = read_raw_item(reader)? {
+            return Ok(DecodedItem::Transfer(transfer));
+        }
+        self.transaction(reader, &from[from.len() - reader.remaining()..]).map(DecodedItem::Payment)
+    }
+
     /// The action of a `Begin` or `Prepare`, unless it is malformed. `after` is the number of bytes that follow the
-    /// step in its bundle, or 0 if it is the command itself.
+    /// step in its batch, or 0 if it is the command itself.
     pub(super) fn action(&self, step: &Command, after: usize) -> Option<DecodedAction> {
         let encoded = action_of(step)?;
-        // Other actions are never cached, and a miss would make the background thread skip the rest of the bundle.
+        // Other actions are never cached, and a miss would make the background thread skip the rest of the batch.
         if encoded.is_transaction()
             && let Some(entry) = &self.entry
             && let Some(found) = entry.find(self.offset, after + 1)

@@ -23,6 +23,7 @@ use drachma_protocol::wire::codec::{Decode, DecodeError, Reader};
 use super::arrival::{self, PieceImport};
 use super::batch::{AccountBatch, BatchBuffers, TransactionBatch, TransferBatch};
 use super::bundle::{BundlePreparation, BundleResolution};
+use super::bundle_decision::BundleDecision;
 use super::decoded::{CommandEnd, DecodedAction, DecodedEntry, DecodedTransaction};
 use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
@@ -84,6 +85,7 @@ pub(super) enum ApplyJob {
     /// May wait for pages of the history.
     Transaction(Box<UnbatchedTransaction>),
     Preparing(Box<BundlePreparation>),
+    Deciding(Box<BundleDecision>),
     Ending(Box<BundleResolution>),
     Forget(std::vec::IntoIter<(TxnId, Attempt)>),
     /// The operations that waited when a shard began to drain.
@@ -178,7 +180,7 @@ impl EntryCursor {
         Some(DecodedCommand { command_ref, command, decoded })
     }
 
-    /// Decodes the next command of the entry. The steps of a bundle follow it as commands of their own.
+    /// Decodes the next command of the entry. The steps of a step batch follow it as commands of their own.
     fn decode_command(&mut self) -> Option<Command> {
         self.remaining = self.remaining.checked_sub(1)?;
         let mut reader = Reader::sharing(&self.entry, self.position.offset);
@@ -250,10 +252,7 @@ impl LedgerState {
             steps += decoded.action().map_or(0, Action::steps);
             let is_last = cursor.ahead.len() + 1 == COMMANDS_AHEAD
                 || steps >= STEPS_AHEAD
-                || matches!(
-                    decoded.command,
-                    Command::Client(_) | Command::Bundle(_) | Command::BundleEnd(_) | Command::Move(_)
-                );
+                || matches!(decoded.command, Command::Client(_) | Command::BundleDecide(_) | Command::Move(_));
             cursor.ahead.push_back(decoded);
             next = if is_last { None } else { cursor.next_command() };
         }
@@ -280,8 +279,8 @@ impl LedgerState {
         }
     }
 
-    /// Applies the first entry of a new leader. From here on, a `Begin` or bundle that an earlier leader proposed has
-    /// no effect.
+    /// Applies the first entry of a new leader. From here on, a `Begin` or `BundleDecide` that an earlier leader
+    /// proposed has no effect.
     fn apply_leader_start(&mut self, start: LeaderStart, cursor: &EntryCursor) {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
@@ -328,6 +327,10 @@ impl LedgerState {
                 return Some(ApplyJob::Forget(forget.ended.into_iter()));
             }
             Command::Bundle(bundle) => return BundlePreparation::open(self, bundle, outputs).map(ApplyJob::Preparing),
+            Command::BundleDecide(decide) => {
+                assert!(cursor.ahead.is_empty(), "decoding stops at the end of a bundle's decision");
+                return BundleDecision::open(self, decide, cursor.position.clone(), outputs).map(ApplyJob::Deciding);
+            }
             Command::BundleEnd(end) => return BundleResolution::open(self, end, outputs).map(ApplyJob::Ending),
             Command::StepBatch(_) => {} // Its steps follow.
             Command::Move(command) => return apply_move_command(self, command, outputs),
@@ -427,6 +430,7 @@ impl LedgerState {
             }
             ApplyJob::Importing(job) => job.step(self, outputs).map(ApplyJob::Importing),
             ApplyJob::Preparing(job) => job.step(self, outputs).map(ApplyJob::Preparing),
+            ApplyJob::Deciding(job) => job.step(self, outputs).map(ApplyJob::Deciding),
             ApplyJob::Ending(job) => job.step(self, outputs).map(ApplyJob::Ending),
             ApplyJob::Transaction(unbatched) => self.apply_unbatched(*unbatched, outputs),
         }

@@ -118,7 +118,7 @@ impl LedgerState {
         let txn = stamp.txn;
         let mut legs = BalanceLegs::for_transaction(txn);
         let posts = postings(self.shards.scope(listed), txn, transaction, effects, &mut legs);
-        let updates = PendingUpdates::of(&mut self.shards, listed, transaction, &posts);
+        let updates = PendingUpdates::of(&mut self.shards, listed, &transaction.operations, &posts);
         for operation in &transaction.operations {
             self.execute_transition(operation, listed, stamp);
         }

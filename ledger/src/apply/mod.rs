@@ -1,7 +1,8 @@
 //! Applies log entries. This module connects the parts of the state, and only it may change all of them.
 //!
 //! Start at `entry`, which dispatches each command. Single-group operations continue in `transfer` and `transaction`,
-//! cross-group ones in `commit` and `bundle`, and moves in `departure` and `arrival`.
+//! cross-group ones in `commit`, `bundle` and `bundle_decision`, and moves in `departure` and `arrival`. `plain` is the
+//! short path for plain payments.
 //!
 //! # Invariants
 //!
@@ -17,6 +18,7 @@ mod arrival;
 mod balances;
 pub(crate) mod batch;
 mod bundle;
+mod bundle_decision;
 mod capacity;
 mod close;
 mod commit;
@@ -29,6 +31,7 @@ mod guards;
 mod names;
 mod needs;
 mod pending;
+pub(crate) mod plain;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod prefetch;

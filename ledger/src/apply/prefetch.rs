@@ -6,20 +6,19 @@
 use std::hint::black_box;
 
 use drachma_protocol::ids::{AccountId, Attempt, TxnId};
-use drachma_protocol::message::command::{Begin, Bundle, BundleEnd, Command, Prepare};
+use drachma_protocol::message::command::{Begin, Command, Prepare};
 use drachma_protocol::model::{Action, Condition, Operation, PendingRef, Subject, Transaction};
 
 use crate::admission::order::QueuePosition;
 use crate::admission::queue::QueuedKind;
-use crate::commit::bundles::transfers_of;
 use crate::commit::{CommitRecords, CoordinatorRecord};
 use crate::history::{History, prefetch};
 use crate::shards::Shards;
 use crate::shards::scope::ShardScope;
 use crate::state::LedgerState;
 
-/// Requests the pages for a command, and for the `action` that it prepares. Clients' commands are handled when they are
-/// opened.
+/// Requests the pages for a command, and for the `action` that it prepares. Clients' commands and bundles do that
+/// themselves.
 pub(super) fn command(history: &mut History, shards: &Shards, command: &Command, action: Option<&Action>) {
     let txn = match command {
         Command::Begin(begin) => begin.txn,
@@ -27,18 +26,12 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         Command::Decide(decide) => decide.txn,
         Command::Resolve(resolve) => resolve.txn,
         Command::Cancel(cancel) => cancel.txn,
-        Command::BundleEnd(BundleEnd { id, count, body, .. }) => {
-            let bundle = Bundle { id: *id, count: *count, body: body.clone(), ..Bundle::default() };
-            let transfers = transfers_of(&bundle).unwrap_or_default();
-            for bundled in &transfers {
-                history.prefetch(TxnId::from(&bundled.transfer));
-            }
-            return;
-        }
         Command::Client(_)
         | Command::Read(_)
         | Command::Forget(_)
         | Command::Bundle(_)
+        | Command::BundleDecide(_)
+        | Command::BundleEnd(_)
         | Command::StepBatch(_)
         | Command::Move(_)
         | Command::Catalog(_)

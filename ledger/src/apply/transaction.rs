@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::message::client::TransactionDone;
-use drachma_protocol::model::{ContentDigest, Outcome, Reason, Reply, TransferResult};
+use drachma_protocol::model::{ContentDigest, Decision, Outcome, Reason, Reply, Sides, TransferResult};
 use drachma_protocol::time::LogTime;
 
 use super::decoded::DecodedTransaction;
+use super::plain::{self, OwnSides};
 use super::transfer::{OperationError, SubmitResult};
 use super::{capacity, names};
 use crate::access::{AccessCheck, must_not_wait};
@@ -31,22 +32,30 @@ fn rejection_error(state: &LedgerState, needs: &LockSet, reason: Reason) -> Oper
     OperationError::Rejected(state.admission.rejection(&state.shards, &needs.effects, reason))
 }
 
+fn committed(replies: Vec<Reply>, decision: Option<Decision>) -> TransactionDone {
+    let result = TransferResult::Done(Outcome::Committed);
+    TransactionDone { result, replayed: false, replies: Some(replies), decision, waited_for: None }
+}
+
 impl LedgerState {
     /// Submits a transaction within this group; returns `None` if it waits.
     pub(crate) fn submit_transaction(
         &mut self,
-        &DecodedTransaction { ref transaction, digest, ref record }: &DecodedTransaction,
+        decoded: &DecodedTransaction,
         requester: Requester,
         author: &Author,
         deadline: LogTime,
     ) -> Option<TransactionDone> {
+        let DecodedTransaction { ref transaction, digest, ref record } = *decoded;
+
         // These refusals store no outcome. Rights are checked before the id, so that a denied user learns nothing about
         // it.
         let txn = transaction.txn(self.shards.map());
         if txn.id == TransferId(0) {
             return Some(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)).into());
         }
-        if self.shards.lookup(txn.first) == AccountLookup::Remote {
+        let first = self.shards.lookup(txn.first);
+        if first == AccountLookup::Remote {
             return Some(TransferResult::Moved.into());
         }
         if !self.admission.budget.try_admit(author.number, transaction) {
@@ -73,7 +82,21 @@ impl LedgerState {
             return Some(TransferResult::Retry.into());
         }
 
-        let queued = QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
+        let queued = || QueuedTransaction { txn, transaction: Arc::clone(transaction), digest, by: author.number };
+        if first.is_own() && plain::applies_to(transaction) {
+            let own = OwnSides::of_payment(self, txn, transaction, &author.grant, |_, _| Some(Sides::Both));
+            match own.and_then(|own| own.admitted(self, Turn::LOCAL)) {
+                Ok(own) => {
+                    let stamp = self.clock.stamp(author.number, txn);
+                    let decision = self.commit_payment(decoded, &own.legs, stamp);
+                    return Some(committed(merge_replies(transaction, Vec::new()), decision));
+                }
+                Err(OperationError::Busy) => {} // Only the general path can wait.
+                Err(error) => return Some(self.fail_transaction(&queued(), &error)),
+            }
+        }
+
+        let queued = queued();
         let scope = self.shards.scope(None).seen_by(Some(&author.grant));
         let needs = match LockSetBuilder::of_transaction(self, &queued.transaction, scope) {
             Ok(needs) if self.admission.try_charge_locks(queued.by, &needs) => needs,
@@ -188,7 +211,6 @@ impl LedgerState {
             decision = names::record_decision(self, digest, Some(transaction), None, cached, Some(footprint), stamp);
             self.replies.insert(txn, &replies, self.clock.date);
         }
-        let result = TransferResult::Done(Outcome::Committed);
-        TransactionDone { result, replayed: false, replies: Some(replies), decision, waited_for: None }
+        committed(replies, decision)
     }
 }

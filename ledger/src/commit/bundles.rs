@@ -1,92 +1,121 @@
-//! Bundle records: cross-group transfers that are prepared and resolved together.
+//! The records of bundles, in which many raw transfers and plain payments share one two-phase commit.
 //!
-//! A bundle goes from its *home*, the group of the debit accounts, to its *target*, the group of the credit accounts.
-//! Both groups log a vote on each transfer, and a transfer commits if both votes are yes. The coordinator can therefore
-//! answer clients before it has logged the `BundleEnd`, much as in CockroachDB's parallel commits (Taft et al., 2020).
+//! The *home* of a bundle owns the ids of its items. Every other group with one of their accounts is a *target*. A
+//! target reserves its sides and votes, and keeps one record until the end arrives. The home reserves nothing: it
+//! decides all items in one command, and keeps the ends until the targets have applied them.
+//! `actors/src/two_phase_commit/mod.rs` has the proof.
 //!
 //! # Invariants
 //!
-//! - A bundle never waits. A transfer that would have to wait for an account is refused, and continues separately. So
-//!   any operation may wait for a bundle without a deadlock, and bundles need no age.
-//! - Each group keeps its votes until it has applied the `BundleEnd`, and the home applies it first. So a new leader of
-//!   the home finds either the end or both sets of votes, from which it computes the same end.
-//! - A target never votes yes or no afresh on a bundle that may have ended. A deposed leader that missed the first
-//!   votes would answer its clients from the new ones. So the target remembers the last ended bundle of each home. For
-//!   that bundle and earlier ones it only reports stored outcomes, or votes `Later`.
+//! - A bundle never waits, so any operation may wait for one without a deadlock.
+//! - A bundle is *open* at a target from a yes vote until its end, and gets no other votes meanwhile.
+//! - A target looks up no id, so only its *mark* keeps a late copy from reserving and posting again. The mark is the
+//!   greatest of a home's bundles that has ended here. No bundle at or below it is ever opened.
+//! - The home keeps each end that commits something until its target has acknowledged it. It forgets all others at
+//!   once, because an unknown bundle counts as aborted.
+//! - Marks and ends belong to the group. They never move with a shard.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use drachma_protocol::ids::{BundleId, GroupId, TxnId};
-use drachma_protocol::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd};
-use drachma_protocol::message::txn::{BundleRefusal, BundleVote};
-use drachma_protocol::model::{Outcome, Reason, Transfer};
+use drachma_protocol::message::bundle::{BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleVote};
+use drachma_protocol::model::Transfer;
 use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader};
+use drachma_protocol::wire::codec::Encode;
+use smallvec::SmallVec;
 
-use crate::admission::lock_set::AccountEffect;
-use crate::collections::table::Table;
+use crate::admission::lock_set::{AccountEffect, AccountEffects};
 use crate::digest::DigestSum;
-use crate::output::PreparedBundle;
 use crate::section::{InvalidRow, SectionRow};
 use crate::shards::AccountRef;
 
-#[derive(Clone, Debug)]
-pub(crate) struct BundledTransfer {
+/// A transfer, with those of its accounts at which this group posts it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LocalLeg {
+    /// The index of its operation.
+    pub(crate) index: u32,
     pub(crate) transfer: Transfer,
-    pub(crate) checksum: u128,
-    /// This group's account, on which the amount is reserved. `None` unless the vote is yes.
-    pub(crate) place: Option<AccountRef>,
-    /// Whether its id is in progress because of this bundle; only at home.
-    pub(crate) in_progress: bool,
+    pub(crate) debit: Option<AccountRef>,
+    pub(crate) credit: Option<AccountRef>,
 }
 
-/// A bundle that is prepared here.
+pub(crate) type LocalLegs = SmallVec<[LocalLeg; 1]>;
+
+impl LocalLeg {
+    pub(crate) fn places(&self) -> impl Iterator<Item = AccountRef> + use<> {
+        [self.debit, self.credit].into_iter().flatten()
+    }
+
+    /// The transfer as a payment posts it, under its derived id.
+    pub(crate) fn posted_within(&self, payment: TxnId) -> Transfer {
+        Transfer { id: payment.posting_id(self.index as usize), ..self.transfer }
+    }
+
+    pub(crate) fn touches(&self, place: AccountRef) -> bool {
+        self.debit == Some(place) || self.credit == Some(place)
+    }
+}
+
+/// An item on which this group has voted yes.
+#[derive(Clone, Debug)]
+pub(crate) struct HeldItem {
+    /// Its position in this group's part of the bundle.
+    pub(crate) position: u32,
+    pub(crate) txn: TxnId,
+    /// Whether it is a plain payment. Otherwise it is a raw transfer.
+    pub(crate) is_payment: bool,
+    pub(crate) legs: LocalLegs,
+}
+
+impl HeldItem {
+    /// What is reserved for it; `None` if the amounts at an account overflow, which the vote rules out.
+    pub(crate) fn effects(&self) -> Option<AccountEffects> {
+        let mut effects = AccountEffects::default();
+        for LocalLeg { transfer, debit, credit, .. } in &self.legs {
+            if let Some(place) = debit {
+                effects.merge(AccountEffect::debit(*place, transfer.amount))?;
+            }
+            if let Some(place) = credit {
+                effects.merge(AccountEffect::credit(*place, transfer.amount))?;
+            }
+        }
+        Some(effects)
+    }
+}
+
+/// A bundle of another group that holds something here.
 #[derive(Clone, Debug)]
 pub(crate) struct OpenBundle {
     pub(crate) bundle: Bundle,
     pub(crate) vote: BundleVote,
-    pub(crate) transfers: Vec<BundledTransfer>,
+    /// By ascending position. Derived from the other two, and so neither stored nor part of the digest.
+    pub(crate) held: Vec<HeldItem>,
 }
 
 impl OpenBundle {
-    fn to_prepared(&self) -> PreparedBundle {
-        PreparedBundle { bundle: self.bundle.clone(), vote: self.vote.clone() }
-    }
-
-    /// Whether an end agrees with the votes here: every transfer that it commits is prepared, or had committed before.
+    /// Whether an end commits only items that are held here, and each once.
     pub(crate) fn agrees_with(&self, end: &BundleEnd) -> bool {
-        let is_refused = |index: u32| end.refused.binary_search_by_key(&index, |(refused, _)| *refused).is_ok();
-        let was_committed = |refusal: BundleRefusal| refusal == BundleRefusal::Known(Outcome::Committed);
-        let ascending = end.refused.windows(2).all(|pair| pair[0].0 < pair[1].0);
-        let within = end.refused.last().is_none_or(|(last, _)| (*last as usize) < self.transfers.len());
-        let mut refused = self.vote.refused.iter();
-        ascending
-            && within
-            && (end.at.is_none() || end.count as usize == self.transfers.len())
-            && (end.at.is_none() || refused.all(|(index, refusal)| was_committed(*refusal) || is_refused(*index)))
+        let mut held = self.held.iter();
+        end.commits.iter().all(|commit| held.any(|item| item.position == commit.position))
     }
 
-    fn held(&self) -> usize {
-        self.transfers.len() - self.vote.refused.len()
+    pub(crate) fn legs(&self) -> impl Iterator<Item = &LocalLeg> {
+        self.held.iter().flat_map(|item| &item.legs)
     }
 }
 
-/// A bundle in a snapshot. The transfers are derived from its body.
-pub(crate) struct BundleRecord(pub(crate) Arc<OpenBundle>);
-
-impl Encode for BundleRecord {
+impl Encode for OpenBundle {
     fn encode(&self, out: &mut Vec<u8>) {
-        let OpenBundle { bundle, vote, transfers: _ } = &*self.0;
+        let OpenBundle { bundle, vote, held: _ } = self;
         (bundle, vote).encode(out);
     }
 }
 
-impl SectionRow for BundleRecord {
+impl SectionRow for OpenBundle {
     fn digest(&self, sum: &mut DigestSum) {
-        let OpenBundle { bundle, vote, transfers: _ } = &*self.0;
-        sum.row(b'u', &[bundle, vote]);
+        sum.row(b'u', &[self]);
     }
 }
 
@@ -96,215 +125,167 @@ impl SectionRow for BundleEnd {
     }
 }
 
-/// The last bundle of a home that has ended here.
+/// A mark.
 impl SectionRow for BundleId {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'l', &[self]);
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Bundles {
     open: BTreeMap<BundleId, Arc<OpenBundle>>,
-    /// At home: bundles that have ended, until their targets have acknowledged that.
-    ended: BTreeMap<BundleId, Arc<BundleEnd>>,
-    /// At the target: for each home, the greatest of its bundles that has ended.
-    last: BTreeMap<GroupId, BundleId>,
-    /// At home: 64-bit hashes of the ids in progress. A collision is harmless: the two transfers run one after the
-    /// other.
-    ids: Table<u64, ()>,
-    /// The number of prepared transfers by home and target. Limits apply per pair, so an unreachable group cannot use
-    /// up the capacity for the others.
-    held: BTreeMap<(GroupId, GroupId), usize>,
+    /// The ends of this group's bundles that commit something, until their targets have acknowledged them.
+    ends: BTreeMap<BundleId, Arc<BundleEnd>>,
+    /// The mark of each home. That of this group itself has the ballot and the sequence number of its last decision.
+    marks: BTreeMap<GroupId, BundleId>,
+    /// The number of held items, by home. Limits apply per home, so an unreachable group cannot use up the capacity for
+    /// the others.
+    held: BTreeMap<GroupId, usize>,
 }
 
 pub(crate) struct BundlesSnapshot {
-    pub(crate) open: Vec<BundleRecord>,
+    pub(crate) open: Vec<Arc<OpenBundle>>,
     pub(crate) ends: Vec<Arc<BundleEnd>>,
-    /// The last bundle of each other group.
-    pub(crate) last: Vec<BundleId>,
+    pub(crate) marks: Vec<BundleId>,
 }
 
-fn short_hash(txn: TxnId) -> u64 {
-    let id = txn.id.0;
-    let first = txn.first.0;
-    // The factor is that of Fibonacci hashing: 2^64 divided by the golden ratio.
-    (id as u64 ^ (id >> 64) as u64) ^ (first as u64).rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
-
+/// The bundles of other groups.
 impl Bundles {
-    /// No bundles. `seed` is for the hash table.
-    pub(crate) fn new(seed: u64) -> Bundles {
-        let (open, ended, last, held) = Default::default();
-        Bundles { open, ended, last, ids: Table::new(seed, 64), held }
-    }
-
-    /// A bundle that is prepared here.
     pub(crate) fn open(&self, id: BundleId) -> Option<&OpenBundle> {
         self.open.get(&id).map(|open| &**open)
     }
 
-    /// All bundles that are prepared here.
     pub(crate) fn all_open(&self) -> impl Iterator<Item = &OpenBundle> {
         self.open.values().map(|open| &**open)
     }
 
-    /// Whether any bundle is prepared here, even one that holds nothing.
-    pub(crate) fn has_votes(&self) -> bool {
-        !self.open.is_empty()
+    /// This group's votes on the open bundles.
+    pub fn votes(&self) -> Vec<BundleVote> {
+        self.all_open().map(|open| open.vote.clone()).collect()
     }
 
-    /// Whether the end of a bundle is recorded here.
-    pub(crate) fn has_ended(&self, id: BundleId) -> bool {
-        self.ended.contains_key(&id)
+    /// Whether an id is at or below the mark of its home.
+    pub(crate) fn is_behind_mark(&self, id: BundleId) -> bool {
+        self.marks.get(&id.home).is_some_and(|mark| id <= *mark)
     }
 
-    /// Whether a bundle of another group may already have ended here.
-    pub(crate) fn may_have_ended(&self, id: BundleId) -> bool {
-        self.last.get(&id.home).is_some_and(|last| id <= *last)
+    pub(crate) fn raise_mark(&mut self, id: BundleId) {
+        let mark = self.marks.entry(id.home).or_insert(id);
+        *mark = id.max(*mark);
     }
 
-    /// Whether an id of this group is in an open bundle. A hash collision can cause a false positive.
-    pub(crate) fn is_in_progress(&self, txn: TxnId) -> bool {
-        !self.ids.is_empty() && self.ids.get(&short_hash(txn)).is_some()
-    }
-
-    /// Whether no more bundles of a home may be prepared here.
+    /// Whether no more bundles of a home may be opened.
     pub(crate) fn is_full_for(&self, home: GroupId) -> bool {
         let first = BundleId { home, ..BundleId::default() };
         self.open.range(first..).take_while(|(id, _)| id.home == home).count() >= BUNDLES_PER_TARGET
     }
 
-    /// Records that an id of this group is in progress.
-    pub(crate) fn begin(&mut self, txn: TxnId) {
-        assert!(self.ids.insert(short_hash(txn), ()).is_none(), "an id is in progress once");
-    }
-
-    /// Records that an id of this group is no longer in progress.
-    pub(crate) fn end(&mut self, txn: TxnId) {
-        assert!(self.ids.remove(&short_hash(txn)).is_some(), "an id that ends was in progress");
-    }
-
     pub(crate) fn insert(&mut self, open: OpenBundle) {
-        if open.held() > 0 {
-            *self.held.entry((open.bundle.id.home, open.bundle.id.target)).or_default() += open.held();
-        }
-        assert!(self.open.insert(open.bundle.id, Arc::new(open)).is_none(), "a bundle is prepared once");
+        assert!(!open.held.is_empty(), "an open bundle holds something");
+        *self.held.entry(open.bundle.id.home).or_default() += open.held.len();
+        assert!(self.open.insert(open.bundle.id, Arc::new(open)).is_none(), "a bundle is opened once");
     }
 
     /// Removes a bundle. The caller must release what it holds.
-    pub(crate) fn remove(&mut self, id: BundleId) -> Option<OpenBundle> {
-        let open = Arc::unwrap_or_clone(self.open.remove(&id)?);
-        if let Entry::Occupied(mut held) = self.held.entry((id.home, id.target)) {
-            *held.get_mut() -= open.held();
-            if *held.get() == 0 {
-                held.remove();
-            }
+    pub(crate) fn remove(&mut self, id: BundleId) -> Option<Arc<OpenBundle>> {
+        let open = self.open.remove(&id)?;
+        let Entry::Occupied(mut held) = self.held.entry(id.home) else { panic!("an open bundle is counted") };
+        *held.get_mut() -= open.held.len();
+        if *held.get() == 0 {
+            held.remove();
         }
         Some(open)
     }
 
-    /// Keeps the end of a bundle of this group until its target has acknowledged it.
-    pub(crate) fn keep_end(&mut self, end: BundleEnd) {
-        assert!(self.ended.insert(end.id, Arc::new(end)).is_none(), "a bundle ends once");
-    }
-
-    /// Records that a bundle of another group has ended.
-    pub(crate) fn record_end(&mut self, id: BundleId) {
-        let last = self.last.entry(id.home).or_insert(id);
-        *last = id.max(*last);
-    }
-
-    /// Deletes the end of a bundle, which its target has acknowledged.
-    pub(crate) fn forget(&mut self, id: BundleId) {
-        self.ended.remove(&id);
-    }
-
-    /// The number of transfers that are held in bundles from one group to another.
-    pub(crate) fn held(&self, home: GroupId, target: GroupId) -> usize {
-        self.held.get(&(home, target)).copied().unwrap_or(0)
+    /// The number of items that are held for a home.
+    pub(crate) fn held_for(&self, home: GroupId) -> usize {
+        self.held.get(&home).copied().unwrap_or(0)
     }
 
     pub(crate) fn held_len(&self) -> usize {
         self.held.values().sum()
     }
 
-    /// The number of ends whose acknowledgement is missing.
-    pub(crate) fn ends_len(&self) -> usize {
-        self.ended.len()
+    /// All held items, each with the vote on its bundle.
+    pub(crate) fn items(&self) -> impl Iterator<Item = (&BundleVote, &HeldItem)> {
+        self.all_open().flat_map(|open| open.held.iter().map(|item| (&open.vote, item)))
     }
 
-    /// All prepared transfers, each with its bundle and the date of the vote.
-    pub(crate) fn transfers(&self) -> impl Iterator<Item = (BundleId, Date, &BundledTransfer)> {
-        self.open.values().flat_map(|open| {
-            let held = open.transfers.iter().filter(|transfer| transfer.place.is_some());
-            held.map(|transfer| (open.bundle.id, open.vote.at.date, transfer))
-        })
+    /// Whether an item with this id is held.
+    pub fn is_prepared(&self, txn: TxnId) -> bool {
+        self.items().any(|(_, item)| item.txn == txn)
     }
 
-    /// Whether a transfer that `matches` was prepared by `requested_at`, and may still commit with a date before
-    /// `until`.
+    /// Whether a leg that `matches` was reserved by `requested_at`, and may still commit with a date before `until`.
     pub(crate) fn is_any_held(
         &self,
         until: Option<Date>,
         requested_at: Date,
-        matches: impl Fn(&BundledTransfer) -> bool,
+        matches: impl Fn(&LocalLeg) -> bool,
     ) -> bool {
         let in_time = |since: Date| since <= requested_at && until.is_none_or(|until| since < until);
-        let mut open = self.open.values().filter(|open| in_time(open.vote.at.date));
-        open.any(|open| open.transfers.iter().any(|transfer| transfer.place.is_some() && matches(transfer)))
+        self.all_open().filter(|open| in_time(open.vote.at.date)).flat_map(OpenBundle::legs).any(matches)
+    }
+}
+
+/// The bundles of this group.
+impl Bundles {
+    /// Keeps an end until its target has acknowledged it. Never replaces one: the target would miss its commits.
+    pub(crate) fn keep_end(&mut self, end: BundleEnd) {
+        assert!(!end.commits.is_empty(), "an abort is presumed");
+        assert!(self.ends.insert(end.id, Arc::new(end)).is_none(), "a bundle is decided once");
     }
 
-    /// The open bundles whose home is `group`.
-    pub fn coordinated_by(&self, group: GroupId) -> Vec<PreparedBundle> {
-        self.all_open().filter(|open| open.bundle.id.home == group).map(OpenBundle::to_prepared).collect()
+    pub(crate) fn has_end(&self, id: BundleId) -> bool {
+        self.ends.contains_key(&id)
     }
 
-    /// The open bundles whose home is another group than `group`.
-    pub fn coordinated_elsewhere(&self, group: GroupId) -> Vec<PreparedBundle> {
-        self.all_open().filter(|open| open.bundle.id.home != group).map(OpenBundle::to_prepared).collect()
+    /// Deletes an end that its target has acknowledged.
+    pub(crate) fn forget(&mut self, id: BundleId) {
+        self.ends.remove(&id);
     }
 
-    /// The bundles of this group that have ended, and whose targets have not acknowledged it.
+    /// The ends that their targets may lack.
     pub fn ends(&self) -> Vec<BundleEnd> {
-        self.ended.values().map(|end| BundleEnd::clone(end)).collect()
+        self.ends.values().map(|end| BundleEnd::clone(end)).collect()
     }
 
+    pub(crate) fn ends_len(&self) -> usize {
+        self.ends.len()
+    }
+}
+
+impl Bundles {
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         for open in self.open.values() {
-            BundleRecord(Arc::clone(open)).digest(sum);
+            open.digest(sum);
         }
-        for end in self.ended.values() {
+        for end in self.ends.values() {
             end.digest(sum);
         }
-        for last in self.last.values() {
-            last.digest(sum);
+        for mark in self.marks.values() {
+            mark.digest(sum);
         }
-    }
-
-    /// Whether a transfer is prepared here as part of a bundle.
-    pub fn is_prepared(&self, txn: TxnId) -> bool {
-        self.transfers().any(|(_, _, bundled)| TxnId::from(&bundled.transfer) == txn)
     }
 
     pub(crate) fn snapshot(&self) -> BundlesSnapshot {
-        // The ids and the count are derived from the rows.
-        let Bundles { open, ended, last, ids: _, held: _ } = self;
-        let open = open.values().map(|open| BundleRecord(Arc::clone(open)));
+        // The counts are derived from the rows.
+        let Bundles { open, ends, marks, held: _ } = self;
         BundlesSnapshot {
-            open: open.collect(),
-            ends: ended.values().cloned().collect(),
-            last: last.values().copied().collect(),
+            open: open.values().cloned().collect(),
+            ends: ends.values().cloned().collect(),
+            marks: marks.values().copied().collect(),
         }
     }
 
-    pub(crate) fn load_last(&mut self, id: BundleId) -> Result<(), InvalidRow> {
-        self.last.insert(id.home, id).map_or(Ok(()), |_| Err("the last bundle of a group twice"))
+    pub(crate) fn load_mark(&mut self, id: BundleId) -> Result<(), InvalidRow> {
+        self.marks.insert(id.home, id).map_or(Ok(()), |_| Err("the mark of a group twice"))
     }
 
     pub(crate) fn load_end(&mut self, end: BundleEnd) -> Result<(), InvalidRow> {
-        if self.ended.contains_key(&end.id) {
-            return Err("the end of a bundle twice");
+        if self.has_end(end.id) || end.commits.is_empty() {
+            return Err("the end of a bundle twice, or without commits");
         }
         self.keep_end(end);
         Ok(())
@@ -312,53 +293,6 @@ impl Bundles {
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
-        assert!(self.held.is_empty() || !self.open.is_empty(), "only open bundles hold something");
-        assert!(self.ids.is_empty() || !self.open.is_empty(), "only transfers of open bundles are in progress");
+        assert_eq!(self.held.is_empty(), self.open.is_empty(), "exactly the open bundles hold something");
     }
-}
-
-/// Decodes `count` transfers of a bundle's body into `transfers`, and advances `offset` past them.
-pub(crate) fn decode_transfers(
-    body: &[u8],
-    offset: &mut usize,
-    count: usize,
-    transfers: &mut Vec<BundledTransfer>,
-) -> Result<(), DecodeError> {
-    let rest = &body[*offset..];
-    let mut reader = Reader::new(rest);
-    for _ in 0..count {
-        let from = &rest[rest.len() - reader.remaining()..];
-        let transfer = Transfer::decode(&mut reader)?;
-        let checksum = xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()]);
-        transfers.push(BundledTransfer { transfer, checksum, place: None, in_progress: false });
-    }
-    *offset = body.len() - reader.remaining();
-    Ok(())
-}
-
-/// The transfers of a bundle; `None` if it is malformed.
-pub(crate) fn transfers_of(bundle: &Bundle) -> Option<Vec<BundledTransfer>> {
-    let (mut offset, count) = decode_header(bundle)?;
-    let mut transfers = Vec::with_capacity(count);
-    decode_transfers(&bundle.body, &mut offset, count, &mut transfers).ok()?;
-    (offset == bundle.body.len()).then_some(transfers)
-}
-
-/// The offset of the first transfer of a bundle, and their number.
-pub(crate) fn decode_header(Bundle { count, body, .. }: &Bundle) -> Option<(usize, usize)> {
-    let mut reader = Reader::new(body);
-    let announced = reader.array_len().ok()?;
-    let fits = announced == *count && (1..=BUNDLE_LIMIT).contains(&(announced as usize));
-    fits.then_some((body.len() - reader.remaining(), announced as usize))
-}
-
-/// Whether the home stores a refusal as the id's outcome when the bundle ends. The id stays in progress until then, so
-/// that all retries get the same response.
-pub(crate) fn is_recorded(refusal: BundleRefusal) -> bool {
-    matches!(refusal, BundleRefusal::No(reason) if ![Reason::IdConflict, Reason::ZeroId].contains(&reason))
-}
-
-pub(crate) fn effect(id: BundleId, is_home: bool, transfer: &Transfer, place: AccountRef) -> AccountEffect {
-    assert!(id.home != id.target, "a bundle is between two groups");
-    if is_home { AccountEffect::debit(place, transfer.amount) } else { AccountEffect::credit(place, transfer.amount) }
 }

@@ -15,7 +15,7 @@
 //! - The first decision on an attempt is final.
 //! - No new attempt is prepared under an id that has an outcome.
 //!
-//! Plain transfers between two groups usually go in [`bundles`], which need none of these records.
+//! Raw transfers and plain payments usually go in [`bundles`], which need none of these records.
 
 pub(crate) mod bundles;
 pub mod table;
@@ -49,7 +49,7 @@ use crate::shards::moves::MovePayload;
 use crate::shards::reserve::added_sides;
 use crate::shards::scope::ShardScope;
 use crate::users::UserNumber;
-use bundles::{BundledTransfer, Bundles};
+use bundles::{Bundles, LocalLeg};
 use table::{HeldAttempt, RecordState, RowCounts};
 
 /// An attempt that is prepared or waits to be prepared.
@@ -222,7 +222,7 @@ impl CommitRecords {
     /// No transactions. `seed` is for the hash tables.
     pub(crate) fn new(seed: u64) -> CommitRecords {
         CommitRecords {
-            bundles: Bundles::new(seed),
+            bundles: Bundles::default(),
             participations: Table::new(seed, PARTS),
             coordinated: Table::new(seed, PARTS),
             prepared: BTreeMap::new(),
@@ -269,8 +269,7 @@ impl CommitRecords {
 
     /// The earliest date and the lowest timestamp of the votes whose decisions are not yet applied here.
     ///
-    /// The watermark must not pass it, because those decisions can still add rows from that moment on. A bundle counts
-    /// even if it holds nothing, because its end records rejections.
+    /// The watermark must not pass it, because those decisions can still add rows from that moment on.
     pub(crate) fn earliest_vote(&self) -> Option<Moment> {
         let prepared = self.participations.unsorted().filter(|held| held.waiting.is_none());
         let prepared = prepared.filter(|_| planted!(Bug::MarkPassesVote => false, else true)).map(|held| held.since);
@@ -297,15 +296,9 @@ impl CommitRecords {
         let live = records.filter(move |record| record.verdict.is_none() && is_in(record.txn));
         let live = live.map(move |record| (Date(u64::MAX), awaited(&record.participants)));
 
-        let uses = move |bundled: &BundledTransfer| {
-            bundled.place.is_some_and(|place| payload.has(shards, shards.row(place).id))
-                || (bundled.in_progress && is_in(TxnId::from(&bundled.transfer)))
-        };
-        let bundles = self.bundles.all_open().filter(move |open| open.transfers.iter().any(uses));
-        let bundles = bundles.map(move |open| {
-            let id = open.bundle.id;
-            (open.vote.at.date, if id.home == here { id.target } else { id.home })
-        });
+        let uses = move |leg: &LocalLeg| leg.places().any(|place| payload.has(shards, shards.row(place).id));
+        let bundles = self.bundles.all_open().filter(move |open| open.legs().any(uses));
+        let bundles = bundles.map(|open| (open.vote.at.date, open.bundle.id.home));
         held.chain(live).chain(bundles)
     }
 
@@ -340,10 +333,7 @@ impl CommitRecords {
 
     /// Whether any operation under an id is prepared, waiting or undecided.
     pub(crate) fn is_in_progress(&self, txn: TxnId) -> bool {
-        self.bundles.is_in_progress(txn)
-            || self.participations.get(&txn).is_some()
-            || self.is_undecided(txn)
-            || self.is_nested(txn)
+        self.participations.get(&txn).is_some() || self.is_undecided(txn) || self.is_nested(txn)
     }
 
     /// Whether the id belongs to a transfer inside a prepared transaction.

@@ -7,8 +7,7 @@
 //! row. The others are asserted. A row is named after its table and its number there, such as `begin-4`.
 
 use drachma_protocol::message::command::Verdict;
-use drachma_protocol::message::txn::BundleRefusal;
-use drachma_protocol::model::{Outcome, Reason};
+use drachma_protocol::model::{Outcome, Reason, Rejection, TransferResult};
 use drachma_protocol::planted::planted;
 
 use crate::PriorOutcome;
@@ -166,73 +165,61 @@ pub enum CancelRow {
     Record,
 }
 
-/// The vote on one transfer of a bundle. The home looks at the debit side only, the target at the credit side, whatever
-/// else they own.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum TransferRow {
-    /// `transfer-1`: the id has an outcome with this content: that is the result.
-    Known(Outcome),
-    /// `transfer-2`: the id has an outcome with other content: no.
-    Conflict,
-    /// `transfer-3`: an operation is in progress under the id: the request waits for its result instead of executing a
-    /// second time.
-    Busy,
-    /// `transfer-4`: the account is in another group.
-    Moved,
-    /// `transfer-5`: the account is missing, is in another ledger, or refuses the amount however the in-doubt
-    /// transactions end: no.
-    No(Reason),
-    /// `transfer-6`: the result depends on in-doubt transactions, a lock or waiting operations, or the bundle may
-    /// already have ended: the transfer continues separately.
-    Later,
-    /// `transfer-7`: yes. The group holds what the transfer needs.
-    Yes,
-    /// `transfer-8`: the user may not use the account. This comes before all other rows, and nothing is recorded.
-    Denied,
-}
-
-impl TransferRow {
-    /// The refusal, unless the vote is yes.
-    pub fn refusal(self) -> Option<BundleRefusal> {
-        Some(match self {
-            TransferRow::Known(outcome) => BundleRefusal::Known(outcome),
-            TransferRow::Conflict => BundleRefusal::No(Reason::IdConflict),
-            TransferRow::Busy => BundleRefusal::Busy,
-            TransferRow::Moved => BundleRefusal::Moved,
-            TransferRow::No(reason) => BundleRefusal::No(reason),
-            TransferRow::Later => BundleRefusal::Later,
-            TransferRow::Denied => BundleRefusal::Denied,
-            TransferRow::Yes => return None,
-        })
-    }
-}
-
-/// The reaction to a `Bundle`.
+/// A target's reaction to a `Bundle`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BundleRow {
-    /// `bundle-1`: at home: a newer leader has started since it was proposed: no effect, as in `begin-1`.
-    Stale,
-    /// `bundle-2`: the bundle is new: vote.
+    /// `bundle-1`: the bundle is new: vote on each item.
     Fresh,
-    /// `bundle-3`: prepared before: repeat the votes.
+    /// `bundle-2`: it is open: repeat the votes.
     Repeated,
-    /// `bundle-4`: at home: it has ended: no effect.
-    Over,
+    /// `bundle-3`: it is not above the mark, so it may have ended here: reserve nothing, and vote `Later`.
+    Late,
+    /// `bundle-4`: too many bundles of its home are open: vote `Full`.
+    Full,
 }
 
-/// The reaction to a `BundleEnd`.
+/// The home's reaction to a `BundleDecide`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum BundleDecideRow {
+    /// `bundle-decide-1`: decide each item.
+    Fresh,
+    /// `bundle-decide-2`: a newer leader has started since it was proposed: void. That leader may have told the targets
+    /// to release the bundle.
+    Stale,
+    /// `bundle-decide-3`: it may have been applied before: void. An item that was aborted then must not commit now.
+    Repeated,
+}
+
+/// The home's decision on one item of a bundle. Only the first two rows write anything.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ItemRow {
+    /// `item-1`: all groups agree: post the home's sides, and record the outcome.
+    Commit,
+    /// `item-2`: the first group that does not agree says no: record the rejection.
+    Reject(Rejection),
+    /// `item-3`: the id has an outcome: that is the result, or a conflict if the content differs.
+    Known(Outcome),
+    /// `item-4`: another operation is in progress under the id.
+    InProgress,
+    /// `item-5`: it would have to wait in one of its groups.
+    Later,
+    /// `item-6`: a vote is missing.
+    Unanswered,
+    /// `item-7`: it is denied, an account has moved, or a group is full: the client gets this result.
+    Refused(TransferResult),
+}
+
+/// A target's reaction to a `BundleEnd`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BundleEndRow {
-    /// `bundle-end-1`: the bundle is prepared here: post what commits, release the rest, record rejections.
+    /// `bundle-end-1`: the bundle is open: post what commits, release the rest, raise the mark, acknowledge.
     End,
-    /// `bundle-end-2`: at home: it is not prepared, so an earlier end counts: no effect.
-    Second,
-    /// `bundle-end-3`: at the target: nothing is held, and everything that commits is posted: acknowledge.
+    /// `bundle-end-2`: it has ended before, or the end commits nothing: raise the mark, acknowledge.
     Acknowledge,
-    /// `bundle-end-4`: at the target: it commits a transfer that this group does not know: never acknowledge it, as in
+    /// `bundle-end-3`: it commits a bundle that this group cannot have voted on: never acknowledge it, as in
     /// `resolve-8`.
     Unknown,
-    /// `bundle-end-5`: it commits what this group has refused: no effect.
+    /// `bundle-end-4`: it commits what this group has refused: no effect.
     Contradiction,
 }
 
@@ -291,18 +278,21 @@ labels! {
         Settled => Cancel1 "cancel-1", Decide => Cancel2 "cancel-2", TakeOut => Cancel3 "cancel-3",
         Record => Cancel4 "cancel-4",
     }
-    TransferRow {
-        Known(_) => Transfer1 "transfer-1", Conflict => Transfer2 "transfer-2", Busy => Transfer3 "transfer-3",
-        Moved => Transfer4 "transfer-4", No(_) => Transfer5 "transfer-5", Later => Transfer6 "transfer-6",
-        Yes => Transfer7 "transfer-7", Denied => Transfer8 "transfer-8",
-    }
     BundleRow {
-        Stale => Bundle1 "bundle-1", Fresh => Bundle2 "bundle-2", Repeated => Bundle3 "bundle-3",
-        Over => Bundle4 "bundle-4",
+        Fresh => Bundle1 "bundle-1", Repeated => Bundle2 "bundle-2", Late => Bundle3 "bundle-3",
+        Full => Bundle4 "bundle-4",
+    }
+    BundleDecideRow {
+        Fresh => BundleDecide1 "bundle-decide-1", Stale => BundleDecide2 "bundle-decide-2",
+        Repeated => BundleDecide3 "bundle-decide-3",
+    }
+    ItemRow {
+        Commit => Item1 "item-1", Reject(_) => Item2 "item-2", Known(_) => Item3 "item-3", InProgress => Item4 "item-4",
+        Later => Item5 "item-5", Unanswered => Item6 "item-6", Refused(_) => Item7 "item-7",
     }
     BundleEndRow {
-        End => BundleEnd1 "bundle-end-1", Second => BundleEnd2 "bundle-end-2", Acknowledge => BundleEnd3 "bundle-end-3",
-        Unknown => BundleEnd4 "bundle-end-4", Contradiction => BundleEnd5 "bundle-end-5",
+        End => BundleEnd1 "bundle-end-1", Acknowledge => BundleEnd2 "bundle-end-2",
+        Unknown => BundleEnd3 "bundle-end-3", Contradiction => BundleEnd4 "bundle-end-4",
     }
 }
 
@@ -441,41 +431,33 @@ pub fn cancel(settled: bool, live: bool, waiting: bool) -> CancelRow {
     }
 }
 
-/// Votes on a transfer of a bundle.
-///
-/// `rival` says that an operation is in progress under the id or, at the target, that an attempt is unresolved. It
-/// takes precedence over a stored outcome, as in [`prepare`]. `account` checks the account, and reserves the amount if
-/// the vote is yes.
-pub fn transfer(known: PriorOutcome, rival: bool, account: impl FnOnce() -> TransferRow) -> TransferRow {
-    match (rival, known) {
-        (true, _) => TransferRow::Busy,
-        (_, PriorOutcome::Committed) => TransferRow::Known(Outcome::Committed),
-        (_, PriorOutcome::Rejected(reason)) => TransferRow::Known(Outcome::Rejected(reason)),
-        (_, PriorOutcome::Conflict) => TransferRow::Conflict,
-        (_, PriorOutcome::Open) => account(),
-    }
-}
-
-/// Decides on a `Bundle`. `stale`: this group is its home, and a newer leader has started. `open`: it is prepared here.
-/// `ended`: its end is recorded here.
-pub fn bundle(stale: bool, open: bool, ended: bool) -> BundleRow {
-    match (open, ended) {
-        (true, _) => BundleRow::Repeated,
-        (_, true) => BundleRow::Over,
-        _ if stale => BundleRow::Stale,
+/// Decides on a `Bundle` at a target. An open bundle may be behind the mark, because ends come in any order.
+pub fn bundle(is_open: bool, is_behind_mark: bool, is_full: bool) -> BundleRow {
+    match (is_open, is_behind_mark, is_full) {
+        (true, ..) => BundleRow::Repeated,
+        (_, true, _) => BundleRow::Late,
+        (.., true) => BundleRow::Full,
         _ => BundleRow::Fresh,
     }
 }
 
-/// Decides on a `BundleEnd`. `fits`: whether it agrees with the votes here, if the bundle is prepared. `posted`:
-/// whether everything that commits is posted here; only asked if nothing is prepared.
-pub fn bundle_end(home: bool, fits: Option<bool>, posted: impl FnOnce() -> bool) -> BundleEndRow {
+/// Decides on a `BundleDecide`. `is_current`: its ballot is that of the last leader that started. `may_be_repeated`: it
+/// is not numbered above the last decision, or an end of its bundle is stored.
+pub fn bundle_decide(is_current: bool, may_be_repeated: bool) -> BundleDecideRow {
+    match (is_current, may_be_repeated) {
+        (false, _) => BundleDecideRow::Stale,
+        (true, true) => BundleDecideRow::Repeated,
+        (true, false) => BundleDecideRow::Fresh,
+    }
+}
+
+/// Decides on a `BundleEnd` at a target. `fits`: whether it agrees with the votes, if the bundle is open.
+pub fn bundle_end(fits: Option<bool>, has_commits: bool, is_behind_mark: bool) -> BundleEndRow {
     match fits {
         Some(true) => BundleEndRow::End,
         Some(false) => BundleEndRow::Contradiction,
-        None if home => BundleEndRow::Second,
-        None if planted!(Bug::UnknownBundleEnded => true, else posted()) => BundleEndRow::Acknowledge,
-        None => BundleEndRow::Unknown,
+        None if has_commits && !is_behind_mark && !planted!(Bug::UnknownBundleEnded) => BundleEndRow::Unknown,
+        None => BundleEndRow::Acknowledge,
     }
 }
 
@@ -487,10 +469,6 @@ mod tests {
     const YES: HeldAttempt = HeldAttempt::This { waiting: false };
     const OLDER: HeldAttempt = HeldAttempt::Older { waiting: false };
     const WAITS: HeldAttempt = HeldAttempt::This { waiting: true };
-
-    fn never_called() -> TransferRow {
-        unreachable!("the id decides")
-    }
 
     macro_rules! rows {
         ($($name:ident: $call:expr => $row:expr, $label:literal;)+) => {$(
@@ -598,33 +576,19 @@ mod tests {
         cancel_2_live: cancel(false, true, false) => CancelRow::Decide, "cancel-2";
         cancel_3_waiting: cancel(false, false, true) => CancelRow::TakeOut, "cancel-3";
         cancel_4_unknown: cancel(false, false, false) => CancelRow::Record, "cancel-4";
-        transfer_1_committed: transfer(PriorOutcome::Committed, false, never_called)
-            => TransferRow::Known(Outcome::Committed), "transfer-1";
-        transfer_1_rejected: transfer(PriorOutcome::Rejected(REASON), false, never_called)
-            => TransferRow::Known(Outcome::Rejected(REASON)), "transfer-1";
-        transfer_2_other_content: transfer(PriorOutcome::Conflict, false, never_called)
-            => TransferRow::Conflict, "transfer-2";
-        transfer_3_under_way: transfer(PriorOutcome::Open, true, never_called) => TransferRow::Busy, "transfer-3";
-        transfer_3_known_and_held: transfer(PriorOutcome::Committed, true, never_called)
-            => TransferRow::Busy, "transfer-3";
-        transfer_4_account_elsewhere: transfer(PriorOutcome::Open, false, || TransferRow::Moved)
-            => TransferRow::Moved, "transfer-4";
-        transfer_5_no_room: transfer(PriorOutcome::Open, false, || TransferRow::No(REASON))
-            => TransferRow::No(REASON), "transfer-5";
-        transfer_6_may_have_room_later: transfer(PriorOutcome::Open, false, || TransferRow::Later)
-            => TransferRow::Later, "transfer-6";
-        transfer_7_room: transfer(PriorOutcome::Open, false, || TransferRow::Yes) => TransferRow::Yes, "transfer-7";
-        bundle_1_older_ballot: bundle(true, false, false) => BundleRow::Stale, "bundle-1";
-        bundle_2_first_copy: bundle(false, false, false) => BundleRow::Fresh, "bundle-2";
-        bundle_3_second_copy: bundle(false, true, false) => BundleRow::Repeated, "bundle-3";
-        bundle_3_second_copy_for_a_new_leader: bundle(true, true, false) => BundleRow::Repeated, "bundle-3";
-        bundle_4_ended: bundle(false, false, true) => BundleRow::Over, "bundle-4";
-        bundle_end_1_end: bundle_end(true, Some(true), || false) => BundleEndRow::End, "bundle-end-1";
-        bundle_end_2_second_end: bundle_end(true, None, || true) => BundleEndRow::Second, "bundle-end-2";
-        bundle_end_3_ended_before: bundle_end(false, None, || true) => BundleEndRow::Acknowledge, "bundle-end-3";
-        bundle_end_4_unknown: bundle_end(false, None, || false) => BundleEndRow::Unknown, "bundle-end-4";
-        bundle_end_5_other_votes: bundle_end(false, Some(false), || true)
-            => BundleEndRow::Contradiction, "bundle-end-5";
+        bundle_1_first_copy: bundle(false, false, false) => BundleRow::Fresh, "bundle-1";
+        bundle_2_second_copy: bundle(true, false, false) => BundleRow::Repeated, "bundle-2";
+        bundle_2_overtaken_while_open: bundle(true, true, true) => BundleRow::Repeated, "bundle-2";
+        bundle_3_may_have_ended: bundle(false, true, false) => BundleRow::Late, "bundle-3";
+        bundle_4_too_many: bundle(false, false, true) => BundleRow::Full, "bundle-4";
+        bundle_decide_1_fresh: bundle_decide(true, false) => BundleDecideRow::Fresh, "bundle-decide-1";
+        bundle_decide_2_older_ballot: bundle_decide(false, false) => BundleDecideRow::Stale, "bundle-decide-2";
+        bundle_decide_3_second_copy: bundle_decide(true, true) => BundleDecideRow::Repeated, "bundle-decide-3";
+        bundle_end_1_end: bundle_end(Some(true), true, false) => BundleEndRow::End, "bundle-end-1";
+        bundle_end_2_ended_before: bundle_end(None, true, true) => BundleEndRow::Acknowledge, "bundle-end-2";
+        bundle_end_2_unknown_abort: bundle_end(None, false, false) => BundleEndRow::Acknowledge, "bundle-end-2";
+        bundle_end_3_unknown_commit: bundle_end(None, true, false) => BundleEndRow::Unknown, "bundle-end-3";
+        bundle_end_4_other_votes: bundle_end(Some(false), true, false) => BundleEndRow::Contradiction, "bundle-end-4";
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::cursor::{
 };
 use super::{directory, holds, statement, updates};
 use crate::commit::Participation;
-use crate::commit::bundles::BundledTransfer;
+use crate::commit::bundles::LocalLeg;
 use crate::history::attribute::Attribute;
 use crate::history::posted::PostedRow;
 use crate::lsm::attribute_index::{Indexed, RowQuery};
@@ -120,7 +120,7 @@ fn page(state: &LedgerState, list: &List, by: &Grant, row_budget: &mut usize) ->
 
 /// Whether a transaction that was prepared by `requested_at` may still add a record of an id that the user may see.
 fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, requested_at: Date) -> bool {
-    // Clients know the result of a bundle before it ends, at its home, too.
+    // Bundles do not count: their home has the whole record of each id that is decided.
     let commits = &state.commits;
     let here = state.shards.group();
     let is_seen = |held: &Participation| {
@@ -128,9 +128,6 @@ fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, re
         effects.is_empty() || effects.iter().any(|effect| sees(state.shards.row(effect.place).ledger))
     };
     commits.is_any_held(None, requested_at, |held| held.withholds(id, here) && is_seen(held))
-        || commits
-            .bundles
-            .is_any_held(None, requested_at, |bundled| bundled.transfer.id == id && sees(bundled.transfer.ledger))
 }
 
 /// Whether a transaction that was prepared by `requested_at` may still change or create an account in a ledger.
@@ -141,7 +138,7 @@ fn awaits_ledger(state: &LedgerState, ledger: u32, requested_at: Date) -> bool {
             || created.any(|new| new.ledger == ledger)
     };
     state.commits.is_any_held(None, requested_at, changes)
-        || state.commits.bundles.is_any_held(None, requested_at, |bundled| bundled.transfer.ledger == ledger)
+        || state.commits.bundles.is_any_held(None, requested_at, |leg| leg.transfer.ledger == ledger)
 }
 
 /// Whether an operation of a transaction in doubt may change the rows of a list without an account.
@@ -202,7 +199,7 @@ pub(super) fn awaits_decision(state: &LedgerState, list: &List, by: &Grant, requ
             AccountLookup::Local(place) => {
                 let touches =
                     |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
-                let bundled = |bundled: &BundledTransfer| bundled.place == Some(place);
+                let bundled = |leg: &LocalLeg| leg.touches(place);
                 state.is_in_doubt(place)
                     && (commits.is_any_held(until, requested_at, touches)
                         || commits.bundles.is_any_held(until, requested_at, bundled))
@@ -232,7 +229,7 @@ pub(super) fn awaits_decision(state: &LedgerState, list: &List, by: &Grant, requ
         sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|indexed| indexed == of)
     };
     let changes = |operation: &Operation| may_change_list(state, list, operation, has);
-    commits.bundles.is_any_held(until, requested_at, |bundled| changes(&Operation::Transfer(bundled.transfer)))
+    commits.bundles.is_any_held(until, requested_at, |leg| changes(&Operation::Transfer(leg.transfer)))
         || commits.is_any_held(until, requested_at, |held| match &held.action {
             Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),
             Action::Expire(_) => false,

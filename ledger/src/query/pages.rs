@@ -7,10 +7,11 @@ use drachma_protocol::message::operator::{
     AccountsCall, AccountsPage, IN_DOUBT_BYTES, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall,
     PostedDigest, PostedPage, ShardStatus, ShardsPage,
 };
-use drachma_protocol::model::{Action, BATCH_LIMIT, PostedTransfer, REPLIES_LIMIT, ROW_BYTES};
+use drachma_protocol::model::{Action, BATCH_LIMIT, Operation, PostedTransfer, REPLIES_LIMIT, ROW_BYTES, Transaction};
 use drachma_protocol::wire::codec::Encode;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::commit::bundles::HeldItem;
 use crate::digest::DigestSum;
 use crate::history::{History, ROW_DISK_BYTES};
 use crate::section::SectionRow;
@@ -41,6 +42,15 @@ fn postings(history: &History, call: &PageCall) -> (impl Iterator<Item = (u64, P
     let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
     let rows = log.rows(call.from..next);
     (rows.filter_map(|(at, row)| Some((at, row.counted(at, history.row_owners())?, row.by))), next)
+}
+
+/// What a target knows of a bundled item: the transfers at its own accounts.
+fn known_part(item: &HeldItem) -> Action {
+    if !item.is_payment {
+        return item.legs[0].transfer.into();
+    }
+    let transfers = item.legs.iter().map(|leg| Operation::Transfer(leg.transfer));
+    Transaction::new(item.txn.id, Vec::new(), transfers.collect()).into()
 }
 
 impl LedgerView<'_> {
@@ -149,13 +159,13 @@ impl LedgerView<'_> {
             action: Some(held.action.clone()),
         });
         let bundles = &self.state.commits.bundles;
-        let bundled = bundles.transfers().take(IN_DOUBT_LIMIT).map(|(id, since, bundled)| InDoubtRow {
-            txn: TxnId::from(&bundled.transfer),
-            attempt: id.as_attempt(),
-            since,
+        let bundled = bundles.items().take(IN_DOUBT_LIMIT).map(|(vote, item)| InDoubtRow {
+            txn: item.txn,
+            attempt: vote.id.as_attempt(),
+            since: vote.at.date,
             waiting: false,
-            groups: vec![id.as_attempt().home, self.state.shards.group()],
-            action: Some(Action::Transfer(bundled.transfer.into())),
+            groups: vec![vote.id.home, vote.id.target],
+            action: Some(known_part(item)),
         });
 
         let mut rows: Vec<InDoubtRow> = held.chain(bundled).collect();

@@ -112,10 +112,7 @@ impl<'a> Timeline<'a> {
                 let touches =
                     |held: &Participation| held.needs.effects.as_slice().iter().any(|effect| effect.place == place);
                 state.commits.is_any_held(Some(until), Date(u64::MAX), touches)
-                    || state
-                        .commits
-                        .bundles
-                        .is_any_held(Some(until), Date(u64::MAX), |bundled| bundled.place == Some(place))
+                    || state.commits.bundles.is_any_held(Some(until), Date(u64::MAX), |leg| leg.touches(place))
             }
             _ => state.is_being_created(account),
         };

@@ -12,6 +12,7 @@ use drachma_protocol::model::{
     OutcomeChange, PendingRef, PendingState, PendingTransfer, PlaceHold, Posting, PostingKind, Record, Sides,
     Transaction, Transfer, Transition, UserName, Value,
 };
+use drachma_protocol::planted::planted;
 use drachma_protocol::stream::rank;
 use drachma_protocol::time::Moment;
 use drachma_protocol::wire::codec::to_vec;
@@ -26,8 +27,6 @@ use crate::salvage::SalvagedRow;
 pub(super) enum RowProof {
     /// A chosen entry has written it.
     Chosen,
-    /// It follows from both votes on a bundle.
-    Votes,
     /// It comes from an entry that may not be chosen.
     Accepted,
 }
@@ -84,7 +83,7 @@ fn posted_within(row: &ChangeContent) -> Option<Transfer> {
 }
 
 /// The outcome that a row gives its transaction, and the digest of the content.
-pub(super) fn verdict(txn: TxnId, row: &ChangeContent) -> Option<(Outcome, Option<ContentDigest>)> {
+fn verdict(txn: TxnId, row: &ChangeContent) -> Option<(Outcome, Option<ContentDigest>)> {
     match row {
         ChangeContent::Outcome(decided) if decided.id == txn => Some((decided.outcome, decided.digest)),
         ChangeContent::Posted(posting) if posting.kind != PostingKind::Within => {
@@ -92,6 +91,41 @@ pub(super) fn verdict(txn: TxnId, row: &ChangeContent) -> Option<(Outcome, Optio
         }
         _ => None,
     }
+}
+
+/// The postings that a row's record lists, if the row commits a payment whose transfers have no ids of their own.
+fn recorded_postings(txn: TxnId, row: &ChangeContent) -> Option<Vec<Transfer>> {
+    let ChangeContent::Outcome(decided) = row else { return None };
+    if decided.id != txn || decided.outcome != Outcome::Committed {
+        return None;
+    }
+    let posted = |(index, operation): &(u32, Operation)| match operation {
+        Operation::Transfer(transfer) if transfer.id == TransferId(0) => {
+            Some(Transfer { id: txn.posting_id(*index as usize), ..*transfer })
+        }
+        _ => None,
+    };
+    decided.decode_record()?.operations.iter().map(posted).collect()
+}
+
+/// Whether some rows at one timestamp come from another decision on their id than the `proven` rows there.
+pub(super) fn contradict(proven: &[RowCopy], others: &[RowCopy]) -> bool {
+    let verdict_of = |copy: &RowCopy| verdict(copy.row.change.txn, &copy.row.change.what);
+    let Some((other, claimed)) = others.iter().find_map(|copy| Some((&copy.row.change, verdict_of(copy)?))) else {
+        return false;
+    };
+    if let Some(known) = proven.iter().find_map(verdict_of) {
+        return known != claimed;
+    }
+    // The target of a bundle stores no outcome, but its postings show that the payment has committed, and how.
+    let (outcome, _) = claimed;
+    let recorded = recorded_postings(other.txn, &other.what);
+    proven.iter().any(|copy| {
+        let Some(posted) = posted_within(&copy.row.change.what) else { return false };
+        outcome != Outcome::Committed
+            || copy.row.change.at != other.at
+            || recorded.as_ref().is_some_and(|recorded| !recorded.contains(&posted))
+    })
 }
 
 /// Merges another copy of a row into it. Each group stores only its own side of a transfer or hold.
@@ -184,6 +218,40 @@ impl DraftTransaction {
     /// The accounts that its rows change; they may repeat.
     pub(super) fn accounts(&self) -> impl Iterator<Item = AccountId> {
         self.rows.iter().filter_map(ChangeContent::accounts).flatten()
+    }
+
+    /// The postings that its record lists, if it is a payment that a bundle may have committed.
+    pub(super) fn recorded_postings(&self) -> Option<Vec<Transfer>> {
+        self.rows.iter().find_map(|row| recorded_postings(self.txn, row))
+    }
+
+    /// The accounts whose owners must each have a row of it, or still hold their vote; they may repeat.
+    ///
+    /// The groups of a bundled payment share no row: the home may have only the record, and a target has only
+    /// postings. So each of them names the others.
+    pub(super) fn witnesses(&self) -> Vec<AccountId> {
+        let mut accounts: Vec<_> = self.accounts().chain(self.decided_ids().map(|id| id.first)).collect();
+        if self.txn.first.is_name_home() && !planted!(Bug::RecoverAsksOnlyRows) {
+            accounts.push(self.txn.first);
+            let recorded = self.recorded_postings().unwrap_or_default();
+            accounts.extend(recorded.iter().flat_map(|transfer| [transfer.debit, transfer.credit]));
+        }
+        accounts
+    }
+
+    /// Whether it may be the commit of a bundled item with these transfers.
+    pub(super) fn may_post(&self, transfers: &[Transfer]) -> bool {
+        if !self.txn.first.is_name_home() {
+            let digest = transfers.first().map(Transfer::digest);
+            return self.verdict() == Some((Outcome::Committed, digest));
+        }
+        if self.outcome().is_some_and(|own| own.outcome != Outcome::Committed || own.record.is_some()) {
+            let recorded = self.recorded_postings().unwrap_or_default();
+            return transfers.iter().all(|transfer| recorded.contains(transfer));
+        }
+        // Without the record, only the postings of other groups can differ.
+        let mut posted = self.rows.iter().filter_map(posted_within);
+        posted.all(|posted| transfers.iter().all(|transfer| transfer.id != posted.id || *transfer == posted))
     }
 
     /// Whether a single row describes the whole transaction. That is true of a rejection, a single transfer, an expiry,

@@ -6,19 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::message::command::{Bundle, Verdict};
-use drachma_protocol::message::txn::BundleVote;
 use drachma_protocol::model::{
-    Change, ChangeContent, ContentDigest, Decision, Operation, Outcome, OutcomeChange, PendingState, Posting,
-    PostingKind, Record, Sides, Subject, Transaction, Transfer, Transition,
+    Change, ChangeContent, ContentDigest, Decision, Operation, Outcome, PendingState, PostingKind, Record, Subject,
+    Transaction, Transfer, Transition,
 };
-use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Timestamp};
-use drachma_protocol::wire::codec::from_slice;
 
-use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource};
+use super::draft::{DraftTransaction, RowProof, RowSource};
 use super::plan::{SalvageSource, SourceOwners};
-use crate::commit::votes::bundle_verdicts;
 use crate::salvage::SalvagedAttempt;
 
 /// Something that only one transaction can do.
@@ -53,11 +48,31 @@ fn has_derived_id(txn: TxnId, row: &ChangeContent) -> bool {
     )
 }
 
-/// A source's vote on a transaction.
-struct Vote {
+/// A source's yes vote on a transaction.
+struct Vote<'a> {
     source: usize,
     at: Timestamp,
-    digest: ContentDigest,
+    content: VotedContent<'a>,
+}
+
+enum VotedContent<'a> {
+    /// An attempt, of which the source has the whole transaction.
+    Attempt(ContentDigest),
+    /// An item of a bundle, of which it has only the transfers at its own accounts.
+    Item(&'a [Transfer]),
+}
+
+impl Vote<'_> {
+    /// Whether a transaction may have been decided with this vote. A later vote is for a retry.
+    fn is_for(&self, draft: &DraftTransaction) -> bool {
+        self.at <= draft.at.timestamp
+            && match self.content {
+                VotedContent::Attempt(voted) => {
+                    draft.verdict().and_then(|(_, digest)| digest).is_none_or(|digest| digest == voted)
+                }
+                VotedContent::Item(transfers) => draft.may_post(transfers),
+            }
+    }
 }
 
 /// The votes and conflicting rows that can refute an unproven transaction.
@@ -65,7 +80,7 @@ struct Vote {
 pub(super) struct Evidence<'a> {
     /// The attempts that the sources have prepared or just committed.
     attempts: BTreeMap<TxnId, Vec<FoundAttempt<'a>>>,
-    votes: BTreeMap<TxnId, Vec<Vote>>,
+    votes: BTreeMap<TxnId, Vec<Vote<'a>>>,
     /// The exclusive actions of unproven rows, each with whether a proven row performs it too.
     contested: BTreeMap<ExclusiveAction, bool>,
     /// The sources whose tails have turned out not to be chosen.
@@ -86,14 +101,13 @@ impl<'a> Evidence<'a> {
             for summary in salvaged.summaries() {
                 for attempt in &summary.attempts {
                     evidence.attempts.entry(attempt.txn).or_default().push(FoundAttempt { source, attempt });
-                    let vote = attempt.since.map(|since| Vote { source, at: since.timestamp, digest: attempt.digest });
+                    let content = VotedContent::Attempt(attempt.digest);
+                    let vote = attempt.since.map(|since| Vote { source, at: since.timestamp, content });
                     evidence.votes.entry(attempt.txn).or_default().extend(vote);
                 }
-                for (bundle, vote) in &summary.bundles {
-                    for transfer in transfers_of(bundle) {
-                        let vote = Vote { source, at: vote.at.timestamp, digest: transfer.digest() };
-                        evidence.votes.entry(TxnId::from(&transfer)).or_default().push(vote);
-                    }
+                for item in &summary.bundled {
+                    let vote = Vote { source, at: item.since.timestamp, content: VotedContent::Item(&item.transfers) };
+                    evidence.votes.entry(item.txn).or_default().push(vote);
                 }
             }
         }
@@ -117,12 +131,15 @@ impl<'a> Evidence<'a> {
         attempts.filter_map(|found| Record::of(found.attempt.transaction.as_ref()?, Decision::of(None, Date(0))))
     }
 
-    /// Whether a source still waits for the decision on a transaction. A later vote is for another attempt.
+    /// Whether a source still waits for the decision on a transaction.
     pub(super) fn has_voted(&self, source: usize, draft: &DraftTransaction) -> bool {
-        self.votes.get(&draft.txn).into_iter().flatten().any(|vote| {
-            let digest = draft.verdict().and_then(|(_, digest)| digest);
-            vote.source == source && vote.at <= draft.at.timestamp && digest.is_none_or(|digest| digest == vote.digest)
-        })
+        self.votes.get(&draft.txn).into_iter().flatten().any(|vote| vote.source == source && vote.is_for(draft))
+    }
+
+    /// Whether a source still holds sides of a transaction for a bundle.
+    pub(super) fn has_open_item(&self, draft: &DraftTransaction) -> bool {
+        let mut votes = self.votes.get(&draft.txn).into_iter().flatten();
+        votes.any(|vote| matches!(vote.content, VotedContent::Item(_)) && vote.is_for(draft))
     }
 
     /// Whether an id is in doubt, or an unproven row decides it.
@@ -173,7 +190,7 @@ impl<'a> Evidence<'a> {
             exclusive_action(row).is_some_and(|action| self.contested.get(&action) == Some(&true))
                 && !has_derived_id(draft.txn, row)
         };
-        let accounts = draft.accounts().chain(draft.decided_ids().map(|id| id.first)).map(Subject::Account);
+        let accounts = draft.witnesses().into_iter().map(Subject::Account);
         let keys = draft.writes.keys().map(Subject::Key);
         let subjects = accounts.chain(keys).chain(transaction.into_iter().flat_map(Transaction::subjects));
 
@@ -191,59 +208,4 @@ impl<'a> Evidence<'a> {
     pub(super) fn refute_tails(&mut self, draft: &DraftTransaction) {
         self.refuted_tails.extend(draft.origins.iter().filter(|origin| origin.is_tail).map(|origin| origin.source));
     }
-}
-
-pub(super) fn transfers_of(bundle: &Bundle) -> Vec<Transfer> {
-    from_slice(&bundle.body).unwrap_or_default()
-}
-
-/// Derives the rows of the bundles whose two votes both survive.
-///
-/// The votes alone decide a bundle, so its clients may have their answers although no group has written a row. Aborting
-/// it would lose acknowledged transfers.
-pub(super) fn decided_bundle_rows(sources: &[SalvageSource<'_>]) -> Vec<RowCopy> {
-    // For each bundle, find the vote of its home (index 0) and the vote of its target (index 1).
-    let mut bundles = BTreeMap::<_, (&Bundle, [Option<((RowProof, usize), &BundleVote)>; 2])>::new();
-    for (index, source) in sources.iter().enumerate() {
-        let of_tail = if source.is_tail_chosen { RowProof::Votes } else { RowProof::Accepted };
-        for (summary, proof) in source.summaries().zip([RowProof::Votes, of_tail]) {
-            for (bundle, vote) in &summary.bundles {
-                let (_, votes) = bundles.entry(bundle.id).or_insert((bundle, [None; 2]));
-                votes[usize::from(source.group != Some(bundle.id.home))].get_or_insert(((proof, index), vote));
-            }
-        }
-    }
-
-    let mut rows = Vec::new();
-    for (bundle, votes) in bundles.into_values().filter(|_| !planted!(Bug::RecoverAbortsBundles)) {
-        let [Some((home_proof, home)), Some((target_proof, target))] = votes else { continue };
-        // The outcome is only as certain as the weaker of the two votes.
-        let (proof, source) = home_proof.max(target_proof);
-        // A vote may be chosen although its bundle never took effect, so these rows never refute a tail.
-        let origin = RowSource { source, is_tail: false };
-        let verdicts: BTreeMap<_, _> = bundle_verdicts(bundle, &home.refused, &target.refused).into_iter().collect();
-        for (index, transfer) in (0..).zip(transfers_of(bundle)) {
-            if let Some(what) = row_for_verdict(transfer, verdicts.get(&index).copied().unwrap_or(Verdict::Commit)) {
-                let by = bundle.by.of(index).user().cloned();
-                let change = Change { at: home.at.latest(target.at), txn: TxnId::from(&transfer), by, what };
-                rows.push(RowCopy { proof, origin, row: change.into() });
-            }
-        }
-    }
-    rows
-}
-
-/// The row that the end of its bundle gives a transfer.
-fn row_for_verdict(transfer: Transfer, verdict: Verdict) -> Option<ChangeContent> {
-    let outcome = verdict.outcome().filter(|_| verdict.is_final())?;
-    Some(match verdict.rejection() {
-        None => ChangeContent::Posted(Posting { transfer, sides: Sides::Both, kind: PostingKind::Alone }),
-        Some(rejection) => ChangeContent::Outcome(Box::new(OutcomeChange {
-            id: TxnId::from(&transfer),
-            outcome,
-            digest: Some(transfer.digest()),
-            blame: rejection.blame,
-            record: None,
-        })),
-    })
 }

@@ -24,8 +24,8 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Moment, Timestamp};
 
 use super::collect::{RowBlock, Salvage, SalvageBlock};
-use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource, transition_of, verdict};
-use super::evidence::{Evidence, FoundAttempt, decided_bundle_rows, transfers_of};
+use super::draft::{DraftTransaction, RowCopy, RowProof, RowSource, contradict, transition_of};
+use super::evidence::{Evidence, FoundAttempt};
 use super::finding::{NamedAccount, OmissionCause, OmittedTransaction, RecoveryFinding};
 use super::keys::{BaseCopy, KeyRecovery, scan};
 use super::plan::{GroupRollback, RecoveryPlan, SalvageSource, SourceOwners, certain_before, plan};
@@ -242,9 +242,6 @@ impl<'a> Merge<'a> {
         }
 
         // First pass: find the conflicts and dependencies of recent rows, reading the unproven rows first.
-        let mut rows = decided_bundle_rows(&self.sources);
-        rows.retain(|found| self.origin.layout.shard_of(found.row.change.txn.first).is_some());
-        self.look_ahead(&rows);
         // Each source knew the rows below its watermark when it wrote its tail, so those rows conflict with nothing.
         let floor = self.sources.iter().map(|source| source.watermark.timestamp).fold(self.cut, Timestamp::min);
         blocks.sort_by_key(|(source, block)| self.proof(*source, block) == RowProof::Chosen);
@@ -257,6 +254,7 @@ impl<'a> Merge<'a> {
         // timestamps, so a transaction that is older than the next block has all of its surviving rows.
         blocks.sort_by_key(|(_, block)| block.span.first);
         let mut waiting = BTreeMap::<(Timestamp, TxnId), Vec<RowCopy>>::new();
+        let mut rows = Vec::<RowCopy>::new();
         for next in blocks.iter().map(Some).chain([None]) {
             for found in rows {
                 waiting.entry((found.row.change.at.timestamp, found.row.change.txn)).or_default().push(found);
@@ -330,10 +328,7 @@ impl<'a> Merge<'a> {
         copies.sort_by_key(|copy| copy.proof);
         // A tail that was not chosen may have given the same id another outcome at the same timestamp.
         let strongest = copies.partition_point(|other| other.proof == copies[0].proof);
-        let verdict_of =
-            |rows: &[RowCopy]| rows.iter().find_map(|copy| verdict(copy.row.change.txn, &copy.row.change.what));
-        if let Some(weaker) = verdict_of(&copies[strongest..])
-            && verdict_of(&copies[..strongest]).is_some_and(|stronger| stronger != weaker)
+        if contradict(&copies[..strongest], &copies[strongest..])
             && let Some(rival) = DraftTransaction::join(copies.split_off(strongest))
         {
             self.evidence.refute_tails(&rival);
@@ -383,7 +378,7 @@ impl<'a> Merge<'a> {
     /// This detects a group that was rolled back before any other node had learned of its progress, or further than its
     /// log shows.
     fn check_owners(&self, draft: &DraftTransaction) -> Result<(), MergeError> {
-        for account in draft.accounts().chain(draft.decided_ids().map(|id| id.first)) {
+        for account in draft.witnesses() {
             // An owner that was rolled back still vouches for everything below its watermark.
             let rolled_back = self.rolled_back_owners.of_subject(Subject::Account(account));
             let rolled_back = rolled_back.filter(|owner| draft.at.timestamp < self.sources[*owner].watermark.timestamp);
@@ -434,7 +429,7 @@ impl<'a> Merge<'a> {
             }
             _ if planted!(Bug::RecoverTrustsTail) => false,
             RowProof::Accepted if at < self.cut.max(end_of_backup(&self.sources)) => true,
-            RowProof::Accepted | RowProof::Votes => self.evidence.refutes(draft, transaction, &self.owners),
+            RowProof::Accepted => self.evidence.refutes(draft, transaction, &self.owners),
         }
     }
 
@@ -446,13 +441,16 @@ impl<'a> Merge<'a> {
         attempts: &[FoundAttempt<'_>],
     ) -> Result<(), OmissionCause> {
         let may_lack_effects = draft.at.timestamp >= self.cut && !draft.is_single_row();
+        // A healthy target of a bundle does not hold back the cut, and has nothing but its own sides.
+        let is_held = planted!(Bug::RecoverIgnoresOpenItems => false, else self.evidence.has_open_item(draft));
+
         // The operations come from a prepared attempt if one survives, and otherwise from the record of a name.
         let mut has_operations = true;
         if let Some(transaction) = transaction {
             draft.add_record(transaction);
             self.keys.complete(draft, transaction, attempts);
             draft.execute((0..).zip(&transaction.operations), &transaction.labels, &self.books)?;
-        } else if may_lack_effects
+        } else if (may_lack_effects || is_held)
             && !planted!(Bug::RecoverIgnoresRecords)
             && let Some(record) = record_of(draft)
         {
@@ -743,13 +741,7 @@ fn in_doubt(sources: &[SalvageSource<'_>]) -> BTreeMap<TxnId, OmittedTransaction
             let name = attempt.transaction.as_ref().and_then(Transaction::name).cloned();
             votes.extend(attempt.since.map(|since| (since, attempt.txn, name)));
         }
-        for (bundle, vote) in &summary.bundles {
-            for (index, transfer) in (0..).zip(transfers_of(bundle)) {
-                if vote.refused.binary_search_by_key(&index, |(index, _)| *index).is_err() {
-                    votes.push((vote.at, TxnId::from(&transfer), None));
-                }
-            }
-        }
+        votes.extend(summary.bundled.iter().map(|item| (item.since, item.txn, None)));
     }
     // Several groups may have voted on a transaction. The earliest vote stands for it.
     votes.sort_by_key(|(at, ..)| at.timestamp);

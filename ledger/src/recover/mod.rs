@@ -11,7 +11,8 @@
 //!    without the votes of recognised old copies. The lowest watermark of the other groups is the *cut*, unless a backup
 //!    reaches further. Everything below the cut is kept (`plan`).
 //! 2. One side of a transfer gives the other. The record of a name, or a transaction that a group has prepared, gives
-//!    its other rows (`draft`). A bundle whose two votes survive is decided by them.
+//!    its other rows (`draft`). The targets of a bundle only have their own sides, so the record also completes a
+//!    payment that one of them still holds, even below the cut. Votes alone decide nothing.
 //! 3. A later commit is kept if it has all the effects that its footprint counts, if the names that it requires and the
 //!    values that it builds on are kept, and if the accounts' rules allow it. Its other conditions are not checked
 //!    again. Rejections and cancellations stay (`merge`).

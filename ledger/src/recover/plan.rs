@@ -38,8 +38,8 @@ pub struct RecoveryPlan {
     /// The damaged shards that no collected replica has, or that have moved an account to such a shard. Their data
     /// survives only in the backup, in the rows of other groups, and in copies of unknown age.
     pub missing: Vec<ShardId>,
-    /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a bundle or a
-    /// swap. A closed group looks like a lost one, so it may be among them.
+    /// The groups that have left neither a majority nor a shard, but which a healthy group needs to end a swap.
+    /// A closed group looks like a lost one, so it may be among them.
     pub awaited: Vec<GroupId>,
     /// The cut: the sources have every row with a lower timestamp, or an earlier date. `None` if they have all rows.
     /// Both assume that the healthy groups' disks are current.
@@ -388,13 +388,11 @@ fn uncovered(
     (0..layout.shards() as u16).map(ShardId).filter(|shard| !covered.contains(shard)).collect()
 }
 
-/// The groups from which a state needs something that does not move with their shards, and since when. A client may
-/// have its answer already: from the refusal of a bundle's target, or from the home of a swap, whose record has the
-/// values that are still to be written.
+/// The groups from which a state needs something that does not move with their shards, and since when. The home of a
+/// swap may have answered its client already, and its record has the values that are still to be written.
 fn needed_groups(summary: &StateSummary) -> impl Iterator<Item = (GroupId, Moment)> {
     let swaps = summary.attempts.iter().filter(|attempt| !attempt.before.is_empty());
-    let homes = swaps.filter_map(|swap| Some((swap.attempt.home, swap.since?)));
-    summary.bundles.iter().map(|(bundle, vote)| (bundle.id.target, vote.at)).chain(homes)
+    swaps.filter_map(|swap| Some((swap.attempt.home, swap.since?)))
 }
 
 /// Whether a backup has followed a group after that group was rolled back.

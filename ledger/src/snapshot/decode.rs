@@ -4,10 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{GroupId, TxnId};
-use drachma_protocol::message::command::Bundle;
-use drachma_protocol::message::txn::BundleVote;
-use drachma_protocol::model::Flags;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::bundle::{Bundle, BundleLeg, BundleVote};
+use drachma_protocol::model::{Flags, Sides};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Reader, from_slice};
 
 use super::encode::{SnapshotChunk, is_forgotten};
@@ -15,7 +14,7 @@ use super::{CHUNK_BYTES, CHUNK_LIMIT, Counts, End, Head, ROW_LIMIT, Section};
 use crate::LentList;
 use crate::collections::table::PARTS;
 use crate::commit::Participation;
-use crate::commit::bundles::{OpenBundle, effect, is_recorded, transfers_of};
+use crate::commit::bundles::{HeldItem, LocalLeg, LocalLegs, OpenBundle};
 use crate::digest::DigestSum;
 use crate::history::linked::{HistoryLog, HistoryPosition, LinkedHistory};
 use crate::history::{self, History};
@@ -471,7 +470,7 @@ impl SnapshotDecoder {
             Section::Held => load_held(ledger, decode(reader)?),
             Section::Bundles => load_bundle(ledger, decode(reader)?),
             Section::BundleEnds => ledger.commits.bundles.load_end(decode(reader)?),
-            Section::LastBundles => ledger.commits.bundles.load_last(decode(reader)?),
+            Section::BundleMarks => ledger.commits.bundles.load_mark(decode(reader)?),
             Section::Queue => ledger.admission.load_waiter(&mut ledger.shards, decode(reader)?),
             Section::Replies => ledger.replies.load(decode(reader)?),
             Section::Moves => ledger.moves.load(&mut ledger.shards, decode(reader)?),
@@ -568,38 +567,32 @@ fn check_last_balances(state: &LedgerState) -> Result<(), InvalidRow> {
 
 /// Adds the next bundle, and holds again what it needs.
 fn load_bundle(state: &mut LedgerState, (bundle, vote): (Bundle, BundleVote)) -> Result<(), InvalidRow> {
-    const WRONG: InvalidRow = "a bundle twice, or with votes that do not belong to it";
     let id = bundle.id;
-    let is_home = bundle.id.home == state.shards.group();
-    let mut transfers = transfers_of(&bundle).ok_or("a bundle without its transfers")?;
-    let ascending = vote.refused.windows(2).all(|pair| pair[0].0 < pair[1].0);
-    let within = vote.refused.last().is_none_or(|(last, _)| (*last as usize) < transfers.len());
-    if state.commits.bundles.open(id).is_some() || vote.id != id || id.home == id.target || !ascending || !within {
-        return Err(WRONG);
+    let items = bundle.items().ok_or("a bundle without its items")?;
+    let belongs = vote.id == id && vote.count == bundle.count && vote.is_well_formed() && vote.holds_any();
+    if state.commits.bundles.open(id).is_some() || id.target != state.shards.group() || id.home == id.target || !belongs
+    {
+        return Err("a bundle twice, or with votes that do not belong to it");
     }
 
-    let mut refused = vote.refused.iter().peekable();
-    for (index, bundled) in (0..).zip(&mut transfers) {
-        let refusal = refused.next_if(|(refused, _)| *refused == index).map(|(_, refusal)| *refusal);
-        let txn = TxnId::from(&bundled.transfer);
-        bundled.in_progress = is_home && refusal.is_none_or(is_recorded);
-        if bundled.in_progress {
-            if state.commits.bundles.is_in_progress(txn) {
-                return Err(WRONG);
-            }
-            state.commits.bundles.begin(txn);
-        }
-        if refusal.is_some() {
-            continue;
-        }
-        let account = if is_home { bundled.transfer.debit } else { bundled.transfer.credit };
-        let AccountLookup::Local(place) = state.shards.lookup(account) else {
-            return Err("a transfer of a bundle at an account that is not here");
+    let mut held = Vec::new();
+    for (position, item) in (0..).zip(items).filter(|(position, _)| vote.refusal(*position).is_none()) {
+        let place = |account| match state.shards.lookup(account) {
+            AccountLookup::Local(place) => Ok(place),
+            _ => Err("a side of a bundle at an account that is not here"),
         };
-        state.admission.load_bundled(&mut state.shards, &effect(id, is_home, &bundled.transfer, place))?;
-        bundled.place = Some(place);
+        let mut legs = LocalLegs::new();
+        for &BundleLeg { index, transfer, sides } in &item.legs {
+            let debit = (sides != Sides::Credit).then(|| place(transfer.debit)).transpose()?;
+            let credit = (sides != Sides::Debit).then(|| place(transfer.credit)).transpose()?;
+            legs.push(LocalLeg { index, transfer, debit, credit });
+        }
+        let item = HeldItem { position, txn: item.txn(), is_payment: item.payment.is_some(), legs };
+        let effects = item.effects().ok_or("more in doubt at an account than fits")?;
+        state.admission.load_held(&mut state.shards, &effects.into(), item.txn)?;
+        held.push(item);
     }
-    state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
+    state.commits.bundles.insert(OpenBundle { bundle, vote, held });
     Ok(())
 }
 

@@ -95,7 +95,7 @@ enum Section {
     Held,
     Bundles,
     BundleEnds,
-    LastBundles,
+    BundleMarks,
     Queue,
     Replies,
     Moves,
@@ -107,7 +107,7 @@ wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Periods, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
     4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
     6 => Flows, 50 => Fences, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds,
-    43 => LastBundles, 10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
+    43 => BundleMarks, 10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -301,7 +301,7 @@ impl SnapshotParts {
             Section::Held => &self.held,
             Section::Bundles => &self.bundles.open,
             Section::BundleEnds => &self.bundles.ends,
-            Section::LastBundles => &self.bundles.last,
+            Section::BundleMarks => &self.bundles.marks,
             Section::Queue => &self.queue,
             Section::Replies => &self.replies,
             Section::Moves => &self.moves,

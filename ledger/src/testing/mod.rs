@@ -230,6 +230,7 @@ pub fn sent_by(user: &Grant, mut command: Command) -> Command {
         | Command::Prepare(Prepare { by, .. })
         | Command::Cancel(Cancel { by, .. }) => *by = user.clone(),
         Command::Bundle(bundle) => assert!(bundle.by.set(0, user)),
+        Command::BundleDecide(decide) => assert!(decide.by.set(0, user)),
         _ => {}
     }
     command

@@ -3,6 +3,7 @@
 //! An *order* is a request to start, pause or cancel a move. The *host* is the shard that receives an account.
 
 use drachma_protocol::ids::ShardId;
+use drachma_protocol::message::bundle::BundleRefusal;
 use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::moves::{
     ACCOUNTS_PER_MOVE_LIMIT, AccountMove, AccountOrder, AccountSkipReason, CancelReason, CopyState, DeparturePhase,
@@ -12,7 +13,6 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::message::operator::{
     AccountOrderCall, AccountOrderStatus, MovePhase, MovedAccountsCall, PageCall,
 };
-use drachma_protocol::message::txn::BundleRefusal;
 use drachma_protocol::model::{Flags, List, ListCursor, ListOf, ListedRows, Operation, PendingState, Sides};
 use drachma_protocol::placement::account_locations::{MOVED_PER_CLUSTER_LIMIT, MOVED_PER_SHARD_LIMIT};
 use drachma_protocol::wire::codec::Nothing;
@@ -168,7 +168,8 @@ fn an_account_that_has_left_is_never_taken_for_missing() {
     let outputs = g1.run_one(create(&[account(1, Flags::default())]));
     let moved = CommandResult::Created(vec![drachma_protocol::model::CreateResult::Moved]);
     assert!(matches!(&outputs[..], [ApplyOutput::Client(it)] if it.result == moved), "{outputs:?}");
-    let votes = bundles::refusals(&g1.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
+    let asked = bundles::bundle(bundles::reversed(bundles::id(1, 1)), &[move_money(1, 11, 1, 1)]);
+    let votes = bundles::refusals(&g1.run_one(asked));
     assert_eq!(votes, Some(vec![(0, BundleRefusal::Moved)]));
 }
 

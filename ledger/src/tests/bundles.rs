@@ -1,254 +1,555 @@
-//! Tests bundles: voting, resolution, and visibility while they are in doubt.
-//!
-//! A bundle carries many transfers from their home group to one target group. Both groups vote on each transfer, and
-//! the bundle's *end* carries the verdicts. Refusals and verdicts are paired with the transfer's index.
+//! Tests bundles at their targets and at their home, and step batches.
 
-use drachma_protocol::ids::BundleId;
-use drachma_protocol::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd};
+use drachma_protocol::ids::{BundleId, ShardId};
+use drachma_protocol::message::bundle::{
+    BUNDLES_PER_TARGET, Bundle, BundleDecide, BundleEnd, BundleGrants, BundleItem, BundleRefusal, BundleVote,
+};
+use drachma_protocol::message::command::Forget;
+use drachma_protocol::message::cut::CompletenessRequest;
+use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::step_batch::batch_steps;
-use drachma_protocol::message::txn::{BundleRefusal, BundleRefusals};
-use drachma_protocol::model::Reply;
+use drachma_protocol::model::{
+    Balance, BalanceCondition, Condition, Operation, Rejection, RejectionCause, Reply, TxnName, UserRole,
+};
 use drachma_protocol::wire::codec::Nothing;
 
-use super::keys::{CrossGroupTxn, pay, transaction_of};
+use super::keys::{CrossGroupTxn, pair, pay, transaction_of, when};
+use super::moving::{MoveDriver, S0, move_shard, reloaded};
+use super::names::{map, named, user};
 use super::phases::create_hold;
 use super::*;
+use crate::admission::budget::STEPS_PER_USER;
+use crate::output::{DecidedBundle, ItemVerdict};
 
-/// The bundle `number` of the leader of `round` from g1 to g2.
-pub(super) fn id(round: u64, number: u64) -> BundleId {
+const LATER: BundleRefusal = BundleRefusal::Later;
+
+/// The part for g2 of the bundle `number` of g1's leader of `round`.
+pub(crate) fn id(round: u64, number: u64) -> BundleId {
     BundleId { home: G1, target: G2, ballot: Ballot { round, replica: ReplicaId(1) }, number }
 }
 
-pub(super) fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
-    Command::Bundle(Bundle {
-        id,
-        count: transfers.len() as u32,
-        body: to_vec(transfers).into(),
-        by: Default::default(),
-    })
+/// The same part of a bundle in the other direction.
+pub(crate) fn reversed(id: BundleId) -> BundleId {
+    BundleId { home: id.target, target: id.home, ..id }
 }
 
-/// An end that commits everything but `refused`.
-pub(super) fn end(id: BundleId, transfers: &[Transfer], refused: &[(u32, Verdict)]) -> BundleEnd {
-    let count = transfers.len() as u32;
-    let refused = refused.to_vec();
-    let body = to_vec(transfers).into();
-    BundleEnd { id, count, at: Some(Date(0).into()), refused, body }
+/// A plain payment whose name is at account 101, which is in g1, but in another shard than its first accounts.
+pub(super) fn payment(number: u32, operations: &[Operation]) -> Action {
+    named(&format!("payment-{number}@~101").parse::<TxnName>().unwrap(), &[], operations).into()
+}
+
+pub(super) fn raw(transfers: &[Transfer]) -> Vec<Action> {
+    transfers.iter().copied().map(Action::from).collect()
+}
+
+/// The group of each side. Accounts outside all ranges go to the target.
+fn groups(id: BundleId, action: &Action) -> Vec<GroupId> {
+    let accounts = action.transfers().flat_map(|transfer| [transfer.debit, transfer.credit]);
+    let owners = accounts.map(|account| map().owner_of(account).unwrap_or(id.target));
+    if action.transaction().is_some() { owners.collect() } else { vec![id.home, id.target] }
+}
+
+/// A target's part of a bundle with these items, each of which has a side there.
+pub(crate) fn part(id: BundleId, items: &[Action]) -> Bundle {
+    let mut body = Vec::new();
+    for item in items {
+        BundleItem::of(item.txn(&map()), item, &groups(id, item), id.target).encode(&mut body);
+    }
+    Bundle { id, count: items.len() as u32, body: body.into(), by: BundleGrants::default() }
+}
+
+/// The command that asks a target to vote on the credits of these transfers.
+pub(super) fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
+    Command::Bundle(part(id, &raw(transfers)))
+}
+
+/// The vote of a target that takes all its sides.
+pub(crate) fn yes(id: BundleId, count: usize) -> BundleVote {
+    BundleVote { id, count: count as u32, at: Moment::default(), refused: Vec::new() }
+}
+
+/// The decision on a bundle, with its number as the sequence number.
+pub(crate) fn decision(id: BundleId, items: &[Action], vote: Option<BundleVote>) -> BundleDecide {
+    BundleDecide {
+        ballot: id.ballot,
+        number: id.number,
+        sequence: id.number,
+        groups: items.iter().flat_map(|item| groups(id, item)).collect(),
+        votes: vote.into_iter().collect(),
+        by: BundleGrants::default(),
+        body: items.iter().flat_map(to_vec).collect(),
+    }
+}
+
+/// An end that commits the items at these positions.
+pub(crate) fn end(id: BundleId, positions: &[u32]) -> Command {
+    let mut end = BundleEnd::abort(id);
+    for position in positions {
+        end.commit(*position, Moment::default());
+    }
+    Command::BundleEnd(end)
+}
+
+fn vote_in(outputs: &[ApplyOutput]) -> Option<BundleVote> {
+    outputs.iter().find_map(|output| match output {
+        ApplyOutput::Txn(TxnOutput::BundleVoted(vote)) => Some(vote.clone()),
+        _ => None,
+    })
 }
 
 /// The refusals in the votes on a bundle; `None` if there is no vote.
-pub(super) fn refusals(outputs: &[ApplyOutput]) -> Option<BundleRefusals> {
-    outputs.iter().find_map(|output| match output {
-        ApplyOutput::Txn(TxnOutput::BundleVoted(vote)) => Some(vote.refused.clone()),
-        _ => None,
-    })
+pub(super) fn refusals(outputs: &[ApplyOutput]) -> Option<Vec<(u32, BundleRefusal)>> {
+    vote_in(outputs).map(|vote| vote.refused)
 }
 
 pub(super) fn is_ended(outputs: &[ApplyOutput]) -> bool {
     outputs.iter().any(|output| matches!(output, ApplyOutput::Txn(TxnOutput::BundleEnded(_))))
 }
 
-fn outcome(fixture: &LedgerFixture, transfer: &Transfer) -> Option<Outcome> {
-    fixture.ledger.view().outcome(TxnId::from(transfer))
+fn is_void(outputs: &[ApplyOutput]) -> bool {
+    matches!(outputs, [ApplyOutput::Txn(TxnOutput::BundleVoid { .. })])
+}
+
+impl LedgerFixture {
+    /// Votes as the target of a bundle.
+    pub(super) fn vote(&mut self, id: BundleId, items: &[Action]) -> BundleVote {
+        vote_in(&self.run_one(Command::Bundle(part(id, items)))).expect("a target votes")
+    }
+
+    /// Applies a decision as the home of a bundle.
+    pub(super) fn decide_bundle(&mut self, decide: BundleDecide) -> DecidedBundle {
+        let decided = self.run_one(Command::BundleDecide(decide)).into_iter().find_map(|output| match output {
+            ApplyOutput::Txn(TxnOutput::BundleDecided(decided)) => Some(decided),
+            _ => None,
+        });
+        decided.expect("the decision is not void")
+    }
+
+    /// Applies the end that a decision has for this group.
+    pub(super) fn end_bundle(&mut self, id: BundleId, decided: &DecidedBundle) -> Vec<ApplyOutput> {
+        let outputs = self.run_one(Command::BundleEnd(decided.ends.first().cloned().unwrap_or(BundleEnd::abort(id))));
+        assert!(is_ended(&outputs));
+        outputs
+    }
+
+    fn in_doubt(&self) -> u64 {
+        self.ledger.view().totals().in_doubt
+    }
+}
+
+/// Gets the target's votes on a bundle, and decides it. The end is still to come.
+pub(super) fn vote_and_decide(
+    home: &mut LedgerFixture,
+    target: &mut LedgerFixture,
+    id: BundleId,
+    items: &[Action],
+) -> DecidedBundle {
+    let vote = target.vote(id, items);
+    home.decide_bundle(decision(id, items, Some(vote)))
+}
+
+/// Runs a whole bundle from g1 to g2.
+fn run(g1: &mut LedgerFixture, g2: &mut LedgerFixture, number: u64, items: &[Action]) -> Vec<Option<TransferResult>> {
+    let decided = vote_and_decide(g1, g2, id(1, number), items);
+    g2.end_bundle(id(1, number), &decided);
+    results(&decided)
+}
+
+/// The result of each item; `None` if it has to be tried again.
+pub(super) fn results(decided: &DecidedBundle) -> Vec<Option<TransferResult>> {
+    let result = |verdict: &ItemVerdict| match verdict {
+        ItemVerdict::Answer { result, .. } => Some(*result),
+        _ => None,
+    };
+    decided.verdicts.iter().map(result).collect()
+}
+
+fn outcome(fixture: &LedgerFixture, item: &Action) -> Option<Outcome> {
+    fixture.ledger.view().outcome(item.txn(&map()))
 }
 
 #[test]
-fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
-    let mut g1 = LedgerFixture::new(G1);
-    let mut g2 = LedgerFixture::new(G2);
-    let all = [
+fn the_home_decides_each_raw_transfer_on_its_own_side_and_the_vote() {
+    let (mut g1, mut g2) = pair();
+    let all = raw(&[
         move_money(1, 1, 11, 4),
         move_money(2, 1, 12, 7),
         move_money(3, 2, 99, 1),
-        move_money(4, 99, 11, 1),
-        move_money(5, 3, 11, 11),
+        move_money(4, 105, 11, 1),
         move_money(0, 3, 11, 1),
-    ];
-    let no_account = BundleRefusal::No(Reason::NoSuchAccount);
-    let own = refusals(&g1.run_one(bundle(id(1, 1), &all))).unwrap();
-    let poor = BundleRefusal::No(Reason::ExceedsCredits);
-    let zero = BundleRefusal::No(Reason::ZeroId);
-    assert_eq!(
-        own,
-        [(1, BundleRefusal::Later), (3, no_account), (4, poor), (5, zero)],
-        "the second needs what the first holds"
-    );
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))).unwrap(), [(2, no_account), (5, zero)]);
-    assert_eq!((g1.balance(1), g2.balance(11)), (10, 10), "nothing is posted yet");
+    ]);
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), &all);
+    let missing = rejected(Reason::NoSuchAccount);
+    let expected = [COMMITTED, rejected(Reason::ExceedsCredits), missing, missing, rejected(Reason::ZeroId)];
+    assert_eq!(results(&decided), expected.map(Some));
+    assert_eq!((g1.balance(1), g1.in_doubt(), g2.balance(11), g2.in_doubt()), (6, 0, 10, 4));
+    assert_eq!(outcome(&g1, &all[4]), None);
 
-    let no = Verdict::Reject(Reason::NoSuchAccount.into());
-    let refused = [
-        (1, Verdict::Abort),
-        (2, no),
-        (3, no),
-        (4, Verdict::Reject(Reason::ExceedsCredits.into())),
-        (5, Verdict::Abort),
-    ];
-    for fixture in [&mut g1, &mut g2] {
-        assert!(is_ended(&fixture.run_one(Command::BundleEnd(end(id(1, 1), &all, &refused)))));
-        let outcomes = all.map(|transfer| outcome(fixture, &transfer));
-        let rejected = |reason| Some(Outcome::Rejected(reason));
-        let poor = rejected(Reason::ExceedsCredits);
-        let none = rejected(Reason::NoSuchAccount);
-        assert_eq!(outcomes, [Some(Outcome::Committed), None, none, none, poor, None]);
-        assert_eq!(fixture.ledger.view().totals().in_doubt, 0);
+    (g1.ledger, g2.ledger) = (reloaded(&mut g1), reloaded(&mut g2));
+    assert_eq!(g1.ledger.bundles().ends(), decided.ends, "a new leader sends it again");
+    g2.end_bundle(id(1, 1), &decided);
+    assert_eq!((g2.balance(11), g2.balance(12), g2.in_doubt()), (14, 10, 0));
+    assert_eq!([0, 1].map(|at| outcome(&g2, &all[at])), [Some(Outcome::Committed), None]);
+}
+
+#[test]
+fn a_payment_leaves_the_same_postings_and_record_as_its_attempt_would() {
+    let item = payment(1, &[pay(1, 11, 3), pay(11, 12, 13), pay(2, 3, 1), pay(13, 1, 2)]);
+    let (mut g1, mut g2) = pair();
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), std::slice::from_ref(&item));
+    g2.ledger = reloaded(&mut g2);
+    g2.end_bundle(id(1, 1), &decided);
+    assert_eq!(outcome(&g2, &item), None, "a target stores no outcome");
+
+    let (mut plain_g1, mut plain_g2) = pair();
+    let attempt = CrossGroupTxn::of(item, 1);
+    plain_g1.run([attempt.begin(), attempt.decide(Verdict::Commit, Vec::new())]);
+    plain_g2.run([attempt.prepare(), attempt.resolve(Verdict::Commit, Vec::new())]);
+    let rows = |fixture: &LedgerFixture| {
+        fixture.ledger.timeline().changes(Default::default()).into_iter().map(|row| row.what).collect::<Vec<_>>()
+    };
+    assert_eq!((rows(&g1), rows(&g2)), (rows(&plain_g1), rows(&plain_g2)));
+    assert_eq!([11, 12, 13].map(|account| g2.balance(account)), [0, 23, 8]);
+}
+
+#[test]
+fn a_rejection_at_a_target_is_recorded_at_home_with_its_cause() {
+    let (mut g1, mut g2) = pair();
+    let item = payment(1, &[pay(1, 2, 1), pay(11, 1, 11)]);
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), &[item]);
+    let [ItemVerdict::Answer { decision: Some(decision), .. }] = decided.verdicts[..] else { panic!("{decided:?}") };
+    assert_eq!(decision.outcome, Outcome::Rejected(Reason::ExceedsCredits));
+    assert_eq!(decision.blame, Some(RejectionCause::Account(AccountId(11))));
+    assert_eq!((decided.ends, g1.balance(1), g2.ledger.bundles().votes()), (vec![], 10, vec![]));
+}
+
+#[test]
+fn a_retry_gets_the_outcome_whatever_the_votes_say() {
+    let (mut g1, mut g2) = pair();
+    let all = [payment(1, &[pay(11, 1, 4)]), payment(1, &[pay(11, 1, 4)]), payment(1, &[pay(11, 1, 1)])];
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), &all);
+    assert_eq!(results(&decided), [COMMITTED, COMMITTED, rejected(Reason::IdConflict)].map(Some));
+    assert!(matches!(decided.verdicts[1], ItemVerdict::Answer { replayed: true, decision: Some(_), .. }));
+    g2.end_bundle(id(1, 1), &decided);
+    assert_eq!((g1.balance(1), g2.balance(11)), (14, 6), "the end tells the two copies apart by their positions");
+
+    // The payer can no longer afford it, so the target says no.
+    g2.transfer(move_money(9, 11, 12, 6));
+    assert_eq!(run(&mut g1, &mut g2, 2, &all[..1]), [Some(COMMITTED)]);
+    assert_eq!(results(&g1.decide_bundle(decision(id(1, 3), &all[..1], None))), [Some(COMMITTED)]);
+    assert_eq!((g1.balance(1), g2.balance(11)), (14, 0));
+}
+
+#[test]
+fn a_cancel_before_the_decision_is_the_outcome() {
+    let (mut g1, mut g2) = pair();
+    let transfer = move_money(1, 1, 11, 4);
+    let vote = g2.vote(id(1, 1), &raw(&[transfer]));
+    g1.run_one(cancel(transfer));
+    let decided = g1.decide_bundle(decision(id(1, 1), &raw(&[transfer]), Some(vote)));
+    assert_eq!((results(&decided), decided.ends), (vec![Some(rejected(Reason::Cancelled))], vec![]));
+}
+
+#[test]
+fn an_id_in_progress_or_a_missing_vote_commits_nothing() {
+    let mut g1 = LedgerFixture::new(G1);
+    let all = [move_money(1, 1, 11, 4), move_money(2, 2, 11, 4)];
+    g1.begin(all[0], 1);
+    let decided = g1.decide_bundle(decision(id(1, 1), &raw(&all), None));
+    assert_eq!(decided.verdicts, [ItemVerdict::InProgress, ItemVerdict::Unanswered]);
+
+    // Neither do votes that are for another bundle, too few, or out of order.
+    let disordered = BundleVote { refused: vec![(1, LATER), (0, LATER)], ..yes(id(1, 4), 2) };
+    for (number, vote) in [(2, yes(id(1, 1), 2)), (3, yes(id(1, 3), 1)), (4, disordered)] {
+        let decided = g1.decide_bundle(decision(id(1, number), &raw(&all), Some(vote)));
+        assert_eq!((decided.verdicts[1], decided.ends), (ItemVerdict::Unanswered, vec![]));
     }
-    assert_eq!((g1.balance(1), g1.balance(3), g2.balance(11)), (6, 10, 14));
+}
+
+/// Nothing is reserved for the home's own side, so its account may leave. No target would post it.
+#[test]
+fn an_item_aborts_if_its_name_or_a_side_of_its_home_has_moved_or_is_frozen() {
+    let item = [payment(1, &[pay(11, 1, 4)])];
+    for shard in [S0, ShardId(2)] {
+        let (mut g1, mut g2) = pair();
+        let vote = g2.vote(id(1, 1), &item);
+        let mut frozen = g1.clone();
+        let driver = MoveDriver::start(shard, &mut frozen, &mut g2.clone());
+        frozen.step(MoveCommand::Drain(driver.attempt(1)));
+        let decided = frozen.decide_bundle(decision(id(1, 1), &item, Some(vote.clone())));
+        assert_eq!((decided.verdicts, decided.ends), (vec![ItemVerdict::Later], vec![]));
+
+        move_shard(shard, &mut g1, &mut g2);
+        let decided = g1.decide_bundle(decision(id(1, 1), &item, Some(vote)));
+        assert_eq!(results(&decided), [Some(TransferResult::Moved)]);
+        g2.end_bundle(id(1, 1), &decided);
+        assert_eq!((g2.balance(11), outcome(&g1, &item[0]), outcome(&g2, &item[0])), (10, None, None));
+    }
+}
+
+#[test]
+fn a_target_posts_only_its_assigned_sides_and_keeps_their_shard_from_leaving() {
+    let (mut g1, mut g2) = pair();
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), &[payment(1, &[pay(1, 11, 4)])]);
+    move_shard(S0, &mut g1, &mut g2);
+    let driver = MoveDriver::start(ShardId(1), &mut g2, &mut g1);
+    g2.step(MoveCommand::Drain(driver.attempt(1)));
+    let draining = driver.phase(&g2);
+    g2.end_bundle(id(1, 1), &decided);
+    assert_ne!(driver.phase(&g2), draining);
+    assert_eq!((g2.balance(1), g2.balance(11)), (6, 14));
+}
+
+/// Only the group of the debit account knows that the id is used, and a target looks nothing up.
+#[test]
+fn a_transfer_with_an_id_of_its_own_is_never_bundled() {
+    let (mut g1, mut g2) = pair();
+    let transfer = move_money(7, 11, 12, 4);
+    assert_eq!(g2.transfer(transfer), Some(COMMITTED));
+    let item = [payment(1, &[Operation::Transfer(transfer)])];
+    assert!(!item[0].transaction().unwrap().is_plain_payment());
+    assert_eq!(g2.run_one(Command::Bundle(part(id(1, 1), &item))), []);
+    assert!(is_void(&g1.run_one(Command::BundleDecide(decision(id(1, 1), &item, Some(yes(id(1, 1), 1)))))));
+    assert_eq!((outcome(&g1, &item[0]), g2.in_doubt()), (None, 0));
+}
+
+#[test]
+fn a_repeated_decision_is_void_and_leaves_the_stored_end() {
+    let mut g1 = LedgerFixture::new(G1);
+    let holder = move_money(9, 2, 11, 8);
+    g1.begin(holder, 1);
+    let all = raw(&[move_money(1, 1, 11, 4), move_money(2, 2, 11, 4)]);
+    let decide = decision(id(1, 5), &all, Some(yes(id(1, 5), 2)));
+    let decided = g1.decide_bundle(BundleDecide { sequence: 1, ..decide.clone() });
+    assert_eq!(results(&decided), [Some(COMMITTED), None]);
+
+    // The second transfer could commit now, but its target is being told to release it.
+    g1.decide(holder, 1, Verdict::Abort);
+    g1.ledger = reloaded(&mut g1);
+    for sequence in [1, 2] {
+        assert!(is_void(&g1.run_one(Command::BundleDecide(BundleDecide { sequence, ..decide.clone() }))));
+    }
+    assert_eq!((g1.ledger.bundles().ends(), g1.balance(2)), (decided.ends, 10));
+    g1.run_one(Command::Forget(Forget { ended: Vec::new(), bundles: vec![id(1, 5)] }));
+    assert!(is_void(&g1.run_one(Command::BundleDecide(BundleDecide { sequence: 1, ..decide }))));
+
+    let earlier = decision(id(1, 4), &all[1..], Some(yes(id(1, 4), 1)));
+    assert_eq!(results(&g1.decide_bundle(BundleDecide { sequence: 2, ..earlier })), [Some(COMMITTED)]);
+}
+
+#[test]
+fn the_decision_of_an_older_leader_is_void() {
+    let mut g1 = LedgerFixture::new(G1);
+    let all = raw(&[move_money(1, 1, 11, 4)]);
+    g1.decide_bundle(decision(id(1, 7), &all, None));
+    g1.lead(2);
+    assert!(is_void(&g1.run_one(Command::BundleDecide(decision(id(1, 8), &all, Some(yes(id(1, 8), 1)))))));
+    let decided = g1.decide_bundle(decision(id(2, 1), &all, Some(yes(id(2, 1), 1))));
+    assert_eq!(results(&decided), [Some(COMMITTED)], "a new leader counts from 1");
+}
+
+#[test]
+fn only_an_end_raises_the_mark_and_nothing_behind_it_is_reserved() {
+    let mut g2 = LedgerFixture::new(G2);
+    let all = [move_money(1, 1, 11, 4)];
+    assert_eq!(g2.run_one(end(id(1, 8), &[0])), [], "a commit of an unknown bundle");
+    for number in [8, 7] {
+        assert_eq!(refusals(&g2.run_one(bundle(id(1, number), &all))), Some(vec![]), "8 has overtaken 7");
+    }
+    for _ in 0..2 {
+        assert!(is_ended(&g2.run_one(end(id(1, 8), &[0]))));
+        g2.ledger = reloaded(&mut g2);
+        assert_eq!(refusals(&g2.run_one(bundle(id(1, 8), &all))), Some(vec![(0, LATER)]));
+        assert_eq!((g2.balance(11), g2.in_doubt()), (14, 1));
+    }
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 7), &all))), Some(vec![]), "an open bundle keeps its votes");
+    assert!(is_ended(&g2.run_one(end(id(1, 7), &[]))));
+    for number in [6, 7, 8] {
+        assert_eq!(refusals(&g2.run_one(bundle(id(1, number), &all))), Some(vec![(0, LATER)]));
+    }
+    assert_eq!(refusals(&g2.run_one(bundle(id(2, 1), &all))), Some(vec![]), "a new leader counts from 1");
 }
 
 #[test]
 fn an_end_that_contradicts_the_votes_has_no_effect() {
     let mut g2 = LedgerFixture::new(G2);
-    let all = [move_money(1, 1, 99, 4), move_money(2, 1, 11, 4)];
-    g2.run_one(bundle(id(1, 1), &all));
-    assert_eq!(g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[]))), []);
-    assert_eq!(g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[(1, Verdict::Abort)]))), []);
-    assert!(is_ended(&g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[(0, Verdict::Abort)])))));
-    assert_eq!(g2.balance(11), 14);
-}
-
-#[test]
-fn a_bundle_of_an_older_leader_has_no_effect_at_home() {
-    let mut g1 = LedgerFixture::new(G1);
-    let transfer = move_money(1, 1, 11, 4);
-    g1.lead(2);
-    assert_eq!(g1.run_one(bundle(id(1, 1), &[transfer])), []);
-    assert_eq!(refusals(&g1.run_one(bundle(id(2, 1), &[transfer]))), Some(vec![]));
-    g1.lead(3);
-    assert_eq!(refusals(&g1.run_one(bundle(id(2, 1), &[transfer]))), Some(vec![]), "a vote outlives its leader");
-}
-
-/// Only what the home knows to be posted is acknowledged.
-#[test]
-fn an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
-    let mut g2 = LedgerFixture::new(G2);
-    let all = [move_money(1, 1, 11, 4)];
-    assert_eq!(g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[]))), [], "an end without its bundle");
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))), Some(vec![]));
-    for _ in 0..2 {
-        assert!(is_ended(&g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[])))));
-        assert_eq!(g2.balance(11), 14);
+    g2.run_one(bundle(id(1, 1), &[move_money(1, 1, 99, 4), move_money(2, 1, 11, 4), move_money(3, 1, 12, 4)]));
+    for positions in [&[0, 1][..], &[1, 1], &[2, 1], &[3]] {
+        assert_eq!(g2.run_one(end(id(1, 1), positions)), [], "{positions:?}");
     }
-    // A late copy finds the outcome. Its home does not know it any more, so it ends without effect.
-    assert_eq!(
-        refusals(&g2.run_one(bundle(id(1, 1), &all))),
-        Some(vec![(0, BundleRefusal::Known(Outcome::Committed))])
-    );
-    assert!(is_ended(&g2.run_one(Command::BundleEnd(BundleEnd { id: id(1, 1), ..BundleEnd::default() }))));
-    assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
-}
-
-/// A deposed leader that missed the first votes would answer its clients from the later ones.
-#[test]
-fn after_its_end_a_bundle_gets_no_other_final_vote() {
-    let mut g2 = LedgerFixture::new(G2);
-    let all = [move_money(1, 1, 11, 4), move_money(2, 1, 99, 4), move_money(3, 1, 11, 4)];
-    g2.run_one(bundle(id(1, 2), &all));
-    assert!(is_ended(&g2.run_one(Command::BundleEnd(end(
-        id(1, 2),
-        &all,
-        &[(0, Verdict::Abort), (1, Verdict::Abort)]
-    )))));
-    let late =
-        vec![(0, BundleRefusal::Later), (1, BundleRefusal::Later), (2, BundleRefusal::Known(Outcome::Committed))];
-    for number in [2, 1] {
-        assert_eq!(refusals(&g2.run_one(bundle(id(1, number), &all))), Some(late.clone()));
-        assert!(is_ended(&g2.run_one(Command::BundleEnd(BundleEnd { id: id(1, number), ..BundleEnd::default() }))));
-    }
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 2), &all))), Some(late), "the end of an earlier one changes nothing");
-    assert_eq!(refusals(&g2.run_one(bundle(id(2, 1), &all[..1]))), Some(vec![]), "a new leader counts from 1");
+    assert!(is_ended(&g2.run_one(end(id(1, 1), &[1]))));
+    assert_eq!((g2.balance(11), g2.balance(12), g2.in_doubt()), (14, 10, 0));
 }
 
 #[test]
-fn an_id_is_in_progress_until_the_end_even_if_it_will_be_rejected() {
-    let mut g1 = LedgerFixture::new(G1);
-    let good = move_money(1, 1, 11, 4);
-    let poor = move_money(2, 2, 11, 11);
-    g1.run_one(bundle(id(1, 1), &[good, poor]));
-    let busy = vec![(0, BundleRefusal::Busy), (1, BundleRefusal::Busy)];
-    assert_eq!(refusals(&g1.run_one(bundle(id(1, 2), &[good, poor]))), Some(busy));
-    for transfer in [good, poor] {
-        let outputs = g1.run_one(begin(transfer, 1));
-        assert!(matches!(outputs[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
-    }
-    let refused = [(1, Verdict::Reject(Reason::ExceedsCredits.into()))];
-    g1.run_one(Command::BundleEnd(end(id(1, 1), &[good, poor], &refused)));
-    let known = [Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits)].map(BundleRefusal::Known);
-    assert_eq!(refusals(&g1.run_one(bundle(id(1, 3), &[good, poor]))), Some((0..).zip(known).collect()));
+fn no_item_is_dated_before_its_vote_and_each_has_its_own_timestamp() {
+    let (mut g1, mut g2) = pair();
+    (g1.time, g2.time) = (50, 100);
+    g2.run([]);
+    let request = CompletenessRequest { account: AccountId(11), until: Date(100) };
+    assert_eq!(g2.ledger.timeline().is_complete(request, &Grant::UNRESTRICTED), Ok(true));
+
+    // The second payment spends what the first brings to the home.
+    let all = [payment(1, &[pay(11, 1, 5)]), payment(2, &[pay(1, 12, 15)])];
+    let vote = g2.vote(id(1, 1), &all);
+    g2.time = 200;
+    g2.run([]);
+    assert_eq!(g2.ledger.timeline().watermark(), vote.at);
+    let decided = g1.decide_bundle(decision(id(1, 1), &all, Some(vote.clone())));
+    g2.end_bundle(id(1, 1), &decided);
+    let moments = |fixture: &LedgerFixture| {
+        let rows = fixture.ledger.timeline().changes(Default::default());
+        rows.iter().filter(|row| row.what.transfer_and_sides().is_some()).map(|row| row.at).collect::<Vec<_>>()
+    };
+    let [first, second] = moments(&g2)[..] else { panic!("two postings") };
+    assert_eq!((first.date, second.date, moments(&g1)), (Date(100), Date(100), vec![first, second]));
+    assert!(vote.at.timestamp < first.timestamp && first.timestamp < second.timestamp);
 }
 
 #[test]
-fn reads_and_transfers_that_need_it_wait_for_the_end() {
-    let mut g1 = LedgerFixture::new(G1);
-    let transfer = move_money(1, 1, 11, 4);
-    g1.run_one(bundle(id(1, 1), &[transfer]));
-    assert_eq!(g1.run_one(read(1)), []);
-    assert_eq!(g1.transfer(move_money(2, 1, 2, 8)), None);
-    let outputs = g1.run_one(Command::BundleEnd(end(id(1, 1), &[transfer], &[])));
-    assert_eq!(reads(&outputs), [Some(6)]);
-    assert_eq!(late(&outputs)[0].2, rejected(Reason::ExceedsCredits));
+fn a_second_bundle_behind_the_end_settles_what_the_first_could_not() {
+    let (mut g1, mut g2) = pair();
+    let all: Vec<_> = (0..30).map(|number| payment(number, &[pay(11, 1, 1)])).collect();
+    assert_eq!(run(&mut g1, &mut g2, 1, &all), [vec![Some(COMMITTED); 10], vec![None; 20]].concat());
+    assert_eq!(run(&mut g1, &mut g2, 2, &all[10..]), [Some(rejected(Reason::ExceedsCredits)); 20]);
+}
+
+#[test]
+fn reads_and_transfers_at_a_target_wait_for_the_end() {
+    let (mut g1, mut g2) = pair();
+    let decided = vote_and_decide(&mut g1, &mut g2, id(1, 1), &[payment(1, &[pay(11, 1, 4)])]);
+    assert_eq!(g2.run_one(read(11)), []);
+    assert_eq!(g2.transfer(move_money(2, 11, 12, 8)), None);
+    assert_eq!(g2.vote(id(1, 2), &[payment(2, &[pay(1, 11, 1)])]).refused, [(0, LATER)], "the read must not starve");
+    let outputs = g2.end_bundle(id(1, 1), &decided);
+    assert_eq!((reads(&outputs), late(&outputs)[0].2), (vec![Some(6)], rejected(Reason::ExceedsCredits)));
+}
+
+#[test]
+fn every_side_keeps_the_bounds_of_prepared_transactions() {
+    let at_least = |account| {
+        let balance = Balance { magnitude: 7, negative: false };
+        Condition::AtLeast(BalanceCondition { account: AccountId(account), balance })
+    };
+    let guarded = CrossGroupTxn::new(when(1, &[at_least(1), at_least(11)], &[pay(2, 12, 1)]), 1);
+    let (mut g1, mut g2) = pair();
+    assert_eq!([votes(&g1.run_one(guarded.begin())), votes(&g2.run_one(guarded.prepare()))], [[VoteKind::Yes]; 2]);
+    let legs = [pay(1, 13, 4), pay(11, 3, 4), pay(1, 13, 3), pay(11, 3, 3)];
+    let all: Vec<_> = (0..).zip(legs).map(|(number, leg)| payment(number, &[leg])).collect();
+    assert_eq!(run(&mut g1, &mut g2, 1, &all), [None, None, Some(COMMITTED), Some(COMMITTED)]);
+}
+
+#[test]
+fn no_side_takes_the_money_that_an_earlier_waiter_needs() {
+    let (mut g1, mut g2) = pair();
+    g1.begin(move_money(1, 1, 12, 4), 1);
+    g2.begin(move_money(2, 11, 2, 4), 1);
+    assert_eq!((g1.transfer(move_money(3, 1, 2, 8)), g2.transfer(move_money(4, 11, 12, 8))), (None, None));
+    assert_eq!(run(&mut g1, &mut g2, 1, &[payment(1, &[pay(1, 13, 1)]), payment(2, &[pay(11, 3, 1)])]), [None; 2]);
 }
 
 /// The home has aborted an attempt, but the target has not learned that yet when the same id commits in a bundle.
 #[test]
 fn a_commit_in_a_bundle_releases_a_stale_attempt_of_the_same_id() {
-    let mut g2 = LedgerFixture::new(G2);
+    let (mut g1, mut g2) = pair();
     let transfer = move_money(1, 1, 11, 4);
-    g2.run_one(bundle(id(1, 1), &[transfer]));
-    assert_eq!(g2.prepare(transfer, 1), [VoteKind::Yes], "the home says that an id is in progress once");
-    assert!(is_ended(&g2.run_one(Command::BundleEnd(end(id(1, 1), &[transfer], &[])))));
-    assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
+    assert_eq!(g2.prepare(transfer, 1), [VoteKind::Yes]);
+    assert_eq!(run(&mut g1, &mut g2, 1, &raw(&[transfer])), [Some(COMMITTED)]);
+    assert_eq!((g2.balance(11), g2.in_doubt()), (14, 0));
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Abort)));
     assert_eq!(g2.balance(11), 14);
 }
 
-/// The prepared attempt may have committed at its home, and releasing it would lose the credit.
+/// The attempt has committed at its home, and releasing it would lose the credit.
 #[test]
-fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
-    let mut g1 = LedgerFixture::new(G1);
-    let mut g2 = LedgerFixture::new(G2);
+fn a_retry_in_a_bundle_leaves_the_committed_attempt_held() {
+    let (mut g1, mut g2) = pair();
     let first = move_money(1, 1, 11, 4);
-    let other = [move_money(1, 1, 11, 5)];
     g1.begin(first, 1);
     g2.prepare(first, 1);
     g1.decide(first, 1, Verdict::Commit);
-    assert_eq!(refusals(&g1.run_one(bundle(id(1, 1), &other))).unwrap(), [(0, BundleRefusal::No(Reason::IdConflict))]);
-    g2.run_one(bundle(id(1, 1), &other));
-    g2.run_one(Command::BundleEnd(end(id(1, 1), &other, &[(0, Verdict::Reject(Reason::IdConflict.into()))])));
+    let again = raw(&[first, move_money(1, 1, 11, 5)]);
+    assert_eq!(run(&mut g1, &mut g2, 1, &again), [COMMITTED, rejected(Reason::IdConflict)].map(Some));
     assert!(is_resolved(&g2.resolve(first, 1, Verdict::Commit)), "the decision comes late");
     assert_eq!((g1.balance(1), g2.balance(11)), (6, 14));
 }
 
 #[test]
-fn a_target_holds_a_limited_number_of_bundles_and_of_transfers() {
+fn a_denial_is_not_recorded_and_hides_the_outcome() {
+    let (mut g1, mut g2) = pair();
+    let all = [payment(1, &[pay(11, 12, 1)]), payment(2, &[pay(11, 12, 1)])];
+    assert_eq!(run(&mut g1, &mut g2, 1, &all[..1]), [Some(COMMITTED)]);
+    let stranger = user(&[UserRole::Poster], Some(2), None);
+    let asked = g2.run_one(sent_by(&stranger, Command::Bundle(part(id(1, 2), &all))));
+    assert_eq!(refusals(&asked), Some(vec![(0, BundleRefusal::Denied), (1, BundleRefusal::Denied)]));
+    let mut decide = decision(id(1, 2), &all, Some(yes(id(1, 2), 2)));
+    assert!(decide.by.set(0, &stranger));
+    assert_eq!(results(&g1.decide_bundle(decide)), [Some(TransferResult::Denied); 2]);
+
+    let denied = BundleVote { refused: vec![(0, BundleRefusal::Denied)], ..yes(id(1, 3), 1) };
+    let decided = g1.decide_bundle(decision(id(1, 3), &all[1..], Some(denied)));
+    assert_eq!((results(&decided), outcome(&g1, &all[1])), (vec![Some(TransferResult::Denied)], None));
+}
+
+#[test]
+fn a_target_limits_the_bundles_and_the_items_of_each_home() {
     let mut g2 = LedgerFixture::with(G2, LedgerLimits { in_doubt_per_group: 2, ..LedgerLimits::default() });
     let all = [1, 2, 3].map(|id| move_money(id, 1, 11, 1));
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))), Some(vec![(2, BundleRefusal::Later)]));
-    for number in 2..=BUNDLES_PER_TARGET as u64 {
-        assert!(refusals(&g2.run_one(bundle(id(1, number), &[move_money(9, 1, 11, 1)]))).is_some());
-    }
-    let further = id(1, 99);
-    assert_eq!(g2.run_one(bundle(further, &all)), [], "without a vote, because nothing would be kept of it");
-    g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[(2, Verdict::Abort)])));
-    assert!(refusals(&g2.run_one(bundle(further, &[move_money(10, 1, 11, 1)]))).is_some());
-}
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))), Some(vec![(2, LATER)]));
+    let other_home = BundleId { home: GroupId(3), ..id(1, 1) };
+    assert_eq!(refusals(&g2.run_one(bundle(other_home, &all[..2]))), Some(vec![]));
 
-#[test]
-fn a_malformed_bundle_of_another_group_has_no_effect() {
     let mut g2 = LedgerFixture::new(G2);
-    let body: Bytes = to_vec(&vec![move_money(1, 1, 11, 4)]).into();
-    let before = g2.ledger.view().totals();
-    for (count, body) in [(2, body.clone()), (1, body.slice(..body.len() - 1)), (0, Bytes::new()), (1, Bytes::new())] {
-        assert_eq!(g2.run_one(Command::Bundle(Bundle { id: id(1, 1), count, body, by: Default::default() })), []);
+    for number in 1..=BUNDLES_PER_TARGET as u64 {
+        assert_eq!(refusals(&g2.run_one(bundle(id(1, number), &all[..1]))), Some(vec![]));
     }
-    let tail: Bytes = [&body[..], b"\0"].concat().into();
-    assert_eq!(g2.run_one(Command::Bundle(Bundle { id: id(1, 1), count: 1, body: tail, by: Default::default() })), []);
-    let after = g2.ledger.view().totals();
-    assert_eq!((after.in_doubt, after.posted, after.ids), (before.in_doubt, before.posted, before.ids));
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 99), &all[..1]))), Some(vec![(0, BundleRefusal::Full)]));
+    g2.run_one(end(id(1, 1), &[]));
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 99), &all[..1]))), Some(vec![]));
 }
 
 #[test]
-fn a_bundle_of_transactions_has_the_effects_of_its_steps() {
+fn long_payments_are_charged_to_their_user_in_every_group() {
+    let (mut g1, mut g2) = pair();
+    let legs: Vec<_> = (0..16).flat_map(|_| [pay(11, 12, 1), pay(12, 11, 1)]).collect();
+    let affordable = STEPS_PER_USER / 8;
+    let all: Vec<_> = (0..affordable as u32 + 2).map(|number| payment(number, &legs)).collect();
+    let other = Grant::new("other".parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
+    let mut by = BundleGrants::default();
+    assert!(by.set(0, &user(&[UserRole::Poster], None, None)) && by.set(affordable as u32 + 1, &other));
+
+    let asked = g2.run_one(Command::Bundle(Bundle { by: by.clone(), ..part(id(1, 1), &all) }));
+    assert_eq!(refusals(&asked), Some(vec![(affordable as u32, LATER)]));
+    let decide = BundleDecide { by, ..decision(id(1, 1), &all, Some(yes(id(1, 1), all.len()))) };
+    assert_eq!(results(&g1.decide_bundle(decide))[affordable - 1..], [Some(COMMITTED), None, Some(COMMITTED)]);
+}
+
+#[test]
+fn a_malformed_bundle_or_decision_has_no_effect() {
+    let (mut g1, mut g2) = pair();
+    let all = [Action::from(move_money(1, 1, 11, 4)), payment(1, &[pay(1, 11, 1)])];
+    let damaged = |body: &Bytes| [body.slice(..body.len() - 1), [&body[..], b"\0"].concat().into()];
+    let valid = part(id(1, 1), &all);
+    let counts = [0, 1, 3, u32::MAX].map(|count| Bundle { count, ..valid.clone() });
+    let bodies = damaged(&valid.body).map(|body| Bundle { body, ..valid.clone() });
+    for bundle in counts.into_iter().chain(bodies).chain([Bundle { id: reversed(id(1, 1)), ..valid.clone() }]) {
+        assert_eq!(g2.run_one(Command::Bundle(bundle)), []);
+    }
+
+    let valid = decision(id(1, 1), &all, Some(yes(id(1, 1), 2)));
+    let groups = [vec![G1, G2], vec![G1, G1, G1, G2]].map(|groups| BundleDecide { groups, ..valid.clone() });
+    let bodies = damaged(&valid.body).map(|body| BundleDecide { body, ..valid.clone() });
+    for (sequence, decide) in (1..).zip(groups.into_iter().chain(bodies)) {
+        assert!(is_void(&g1.run_one(Command::BundleDecide(BundleDecide { sequence, ..decide }))));
+    }
+    let conflict = BundleRefusal::No(Rejection::new(Reason::IdConflict));
+    let vote = BundleVote { refused: vec![(0, conflict), (1, conflict)], ..yes(id(1, 9), 2) };
+    g1.decide_bundle(decision(id(1, 9), &all, Some(vote)));
+    assert_eq!((g1.ledger.view().totals().ids, g1.balance(1), g2.in_doubt()), (0, 10, 0));
+}
+
+#[test]
+fn a_step_batch_has_the_effects_of_its_steps() {
     let all = [
         CrossGroupTxn::new(transaction_of(1, &[pay(1, 11, 8), pay(12, 2, 8)]), 50),
         CrossGroupTxn::new(create_hold(2, 5, 15, 3, None), 51),

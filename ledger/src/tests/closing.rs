@@ -1,13 +1,14 @@
 //! Tests groups that start empty, and closing groups.
 
 use drachma_protocol::ids::ShardId;
+use drachma_protocol::message::bundle::BundleRefusal;
 use drachma_protocol::message::command::Forget;
 use drachma_protocol::message::members::CloseResult;
 use drachma_protocol::message::moves::{
     CopyState, Destination, HistoryCursor, MoveAction, MoveCommand, MoveEnd, MoveOutput, OrderResult,
 };
 
-use super::bundles::{bundle, end, id, refusals};
+use super::bundles::{bundle, decision, end, id, raw, refusals, reversed, yes};
 use super::moving::{MoveDriver, S0, move_shard, moves, reloaded};
 use super::*;
 
@@ -79,9 +80,9 @@ fn a_group_keeps_a_decision_until_it_is_acknowledged() {
 fn a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(G3);
-    let id = drachma_protocol::ids::BundleId { home: G2, target: G1, ..id(1, 1) };
+    let id = reversed(id(1, 1));
     let all = [move_money(1, 11, 1, 4)];
-    g2.run([bundle(id, &all), Command::BundleEnd(end(id, &all, &[]))]);
+    g2.decide_bundle(decision(id, &raw(&all), Some(yes(id, 1))));
     move_shard(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g2), CloseResult::Busy);
     g2.run_one(Command::Forget(Forget { ended: Vec::new(), bundles: vec![id] }));
@@ -89,14 +90,13 @@ fn a_group_keeps_the_end_of_a_bundle_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_group_keeps_its_votes_on_a_bundle_even_if_it_holds_nothing() {
+fn neither_a_mark_nor_a_refused_bundle_keeps_a_group_from_closing() {
     let mut g2 = LedgerFixture::new(G2);
     let mut g3 = LedgerFixture::new(G3);
-    move_shard(S1, &mut g2, &mut g3);
     let all = [move_money(1, 1, 11, 4)];
-    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &all))).map(|refused| refused.len()), Some(1));
-    assert_eq!(close(&mut g2), CloseResult::Busy);
-    g2.run_one(Command::BundleEnd(end(id(1, 1), &all, &[(0, Verdict::Abort)])));
+    g2.run([bundle(id(1, 1), &all), end(id(1, 1), &[0])]);
+    move_shard(S1, &mut g2, &mut g3);
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 2), &all))), Some(vec![(0, BundleRefusal::Moved)]));
     assert_eq!(close(&mut g2), CloseResult::Closed);
 }
 
@@ -110,7 +110,10 @@ fn a_closed_group_takes_nothing_on() {
     assert_eq!(g1.order(S0, MoveAction::Start(Destination::new(G2))), OrderResult::Accepted);
     assert_eq!(g2.step(MoveCommand::Expect(MoveDriver::offered(S0, &g1, HistoryCursor::default()).offer)), []);
     assert_eq!(g2.prepare(move_money(1, 1, 11, 4), 1), [VoteKind::Moved]);
-    assert_eq!(g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 4)])), []);
+    assert_eq!(
+        refusals(&g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 4)]))),
+        Some(vec![(0, BundleRefusal::Moved)])
+    );
     assert!(matches!(g2.run_one(begin(move_money(3, 11, 1, 4), 1))[..], [ApplyOutput::Txn(TxnOutput::Void { .. })]));
     assert_eq!(g2.transfer(move_money(4, 11, 12, 4)), Some(TransferResult::Moved));
     assert_eq!(close(&mut g2), CloseResult::Closed, "it still has nothing");

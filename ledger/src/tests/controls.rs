@@ -10,10 +10,11 @@ use drachma_protocol::model::{
 };
 
 use super::account_moves::move_accounts;
-use super::bundles::{bundle, end, id, refusals};
+use super::bundles::{decision, end, id, raw, results, reversed, yes};
 use super::keys::{CrossGroupTxn, done, pair, pay, transaction_of};
 use super::lists::{ALL, listed};
 use super::moving::{MoveDriver, S0, reloaded};
+use super::names::named;
 use super::names::{send, user};
 use super::phases::{capture_hold, create_hold, release_hold};
 use super::*;
@@ -146,8 +147,9 @@ fn each_freeze_rejects_its_operations_and_force_overrides_it_for_debits() {
         }
         assert_eq!(fixture.transfer(move_money(5, 1, 2, 99)), Some(FROZEN));
         assert_eq!(fixture.begin(move_money(6, 1, 11, 1), 1), [VoteKind::No(Reason::Frozen.into())]);
-        let refused = refusals(&fixture.run_one(bundle(id(1, 1), &[move_money(7, 1, 11, 1)])));
-        assert!(refused.is_some_and(|refusals| refusals.len() == 1), "a bundle passes {frozen}");
+        let decided =
+            fixture.decide_bundle(decision(id(1, 1), &raw(&[move_money(7, 1, 11, 1)]), Some(yes(id(1, 1), 1))));
+        assert_eq!(results(&decided), [Some(FROZEN)], "a bundle passes {frozen}");
         fixture.time = 50;
         fixture.run([]);
         assert_eq!(fixture.totals_of(1), [0, 0, 0, 10], "holds expire");
@@ -159,12 +161,11 @@ fn each_freeze_rejects_its_operations_and_force_overrides_it_for_debits() {
 #[test]
 fn a_freeze_waits_for_a_bundle_and_force_waits_for_a_debit_in_doubt() {
     let mut g1 = LedgerFixture::new(G1);
-    let all = [move_money(1, 1, 11, 4)];
-    g1.run_one(bundle(id(1, 1), &all));
+    let payment = |name: &str| [named(&name.parse().unwrap(), &[], &[pay(1, 11, 4)]).into()];
+    assert_eq!(g1.vote(reversed(id(1, 1)), &payment("a@~11")).refused, []);
     assert_eq!(g1.transact(&transaction_of(2, &[freeze(1, Freeze::Debits)])), None);
-    let refused = refusals(&g1.run_one(bundle(id(1, 2), &[move_money(3, 1, 11, 1)])));
-    assert!(refused.is_some_and(|refusals| refusals.len() == 1), "new bundles must not starve the freeze");
-    let outputs = g1.run_one(Command::BundleEnd(end(id(1, 1), &all, &[])));
+    assert!(!g1.vote(reversed(id(1, 2)), &payment("b@~11")).holds_any(), "new bundles must not starve the freeze");
+    let outputs = g1.run_one(end(reversed(id(1, 1)), &[0]));
     assert_eq!((done(&outputs).map(|done| done.result), g1.balance(1)), (Some(COMMITTED), 6));
 
     let debit = move_money(4, 2, 11, 8);

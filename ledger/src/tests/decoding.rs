@@ -142,7 +142,7 @@ fn across(home: GroupId, number: usize) -> CrossGroupTxn {
     CrossGroupTxn::new(named(&name_in(home, "across", number), &[], &[operation]), 1 + number as u64)
 }
 
-/// Bundled and single steps of g1, with 40 transactions to begin and 40 to prepare.
+/// Batched and single steps of g1, with 40 transactions to begin and 40 to prepare.
 fn first_steps() -> Vec<Command> {
     let mut steps = vec![Command::Forget(Forget::default()), begin(move_money(1, 10, 11, 1), 100)];
     steps.extend((0..39).map(|number| across(G1, number).begin()));
@@ -151,7 +151,7 @@ fn first_steps() -> Vec<Command> {
     let mut commands = batch_steps(steps, G1);
 
     // The unread end of a batch must not shift the keys of the commands after it.
-    let Some(Command::StepBatch(last)) = commands.pop() else { panic!("the prepares are bundled") };
+    let Some(Command::StepBatch(last)) = commands.pop() else { panic!("the prepares are batched") };
     let body = [&last.body[..], &[0; 50]].concat().into();
     commands.push(Command::StepBatch(StepBatch { body, ..last }));
     commands.extend([across(G1, 39).begin(), across(G2, 39).prepare()]);
@@ -255,4 +255,22 @@ fn only_a_few_large_entries_with_transactions_are_decoded_ahead() {
     assert_eq!(tasks(0, encoded(60, vec![transfers(&[move_money(1, 1, 2, 1)])])), 0);
     assert_eq!(tasks(0, encoded(60, vec![begin(move_money(1, 1, 11, 1), 1)])), 0);
     assert_eq!(tasks(0, encoded(60, vec![with_body(at_once(&payments(0..1)), |_| vec![0; 600_000])])), 2);
+}
+
+#[test]
+fn applying_finds_the_payments_of_a_bundle_between_its_raw_transfers() {
+    let item = |number: u32| match number % 3 {
+        2 => Action::from(move_money(number.into(), 1, 11, 1)),
+        _ => bundles::payment(number, &[pay(12, 1, 1)]),
+    };
+    let items: Vec<_> = (0..60).map(item).collect();
+    let id = bundles::id(1, 1);
+    let decide = Command::BundleDecide(bundles::decision(id, &items, Some(bundles::yes(id, 60))));
+    let entry = encoded(60, vec![Command::Forget(Forget::default()), decide, read(1)]);
+    let mut ledger = LedgerFixture::new(G1).ledger;
+    let expected = apply(&mut ledger.clone(), &entry, None);
+    carry_out(&task_for(&mut ledger, &entry));
+    assert_eq!(apply(&mut ledger, &entry, None), expected);
+    let (cached, has_missed) = ledger.lookahead.cached();
+    assert_eq!((cached.len(), has_missed), (40, false));
 }

@@ -1,11 +1,11 @@
 //! Tests the fences of closed periods: at each place that admits a posting, in snapshots, and in moves.
 
 use drachma_protocol::ids::ShardId;
+use drachma_protocol::message::bundle::BundleRefusal;
 use drachma_protocol::message::moves::{CopyState, MoveCommand};
-use drachma_protocol::message::txn::BundleRefusal;
 use drachma_protocol::model::{CaptureHold, LEDGERS_LIMIT, Operation, PeriodFence, PlaceHold};
 
-use super::bundles::{bundle, id, refusals};
+use super::bundles::{bundle, end, id, is_ended, refusals};
 use super::keys::transaction_of;
 use super::moving::{MoveDriver, move_shard, reloaded};
 use super::phases::{capture_hold, release_hold};
@@ -149,7 +149,16 @@ fn votes_and_bundles_are_checked() {
     g2.fence(OCTOBER);
     assert_eq!(g2.prepare(late_booking(1, 1, 11, 1), 1), [VoteKind::No(Reason::PeriodClosed.into())]);
     let outputs = g2.run_one(bundle(id(1, 1), &[move_money(2, 1, 11, 1), late_booking(3, 1, 11, 1)]));
-    assert_eq!(refusals(&outputs), Some(vec![(1, BundleRefusal::No(Reason::PeriodClosed))]));
+    assert_eq!(refusals(&outputs), Some(vec![(1, BundleRefusal::No(Reason::PeriodClosed.into()))]));
+}
+
+#[test]
+fn a_bundle_ends_whatever_fence_has_come_since_its_vote() {
+    let mut g2 = november(G2);
+    assert_eq!(refusals(&g2.run_one(bundle(id(1, 1), &[late_booking(3, 1, 11, 1)]))), Some(vec![]));
+    g2.fence(OCTOBER);
+    assert!(is_ended(&g2.run_one(end(id(1, 1), &[0]))));
+    assert_eq!(g2.balance(11), 11);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests the garbage collection of obsolete rows. A replica that collects must behave like one that does not.
 
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{BundleId, ShardId};
+use drachma_protocol::ids::ShardId;
 use drachma_protocol::message::moves::{Destination, MoveAction, MoveCommand, MoveEnd, MoveOrder, MoveOutput};
 use drachma_protocol::message::operator::PageCall;
 use drachma_protocol::model::{Flags, List, ListOf};
@@ -216,8 +216,8 @@ fn a_participants_outcomes_outlive_garbage_collection() {
     let (mut g1, mut g2) = groups();
     let alone = move_money(IDS + 1, 11, 1, 4);
     let bundled = [move_money(IDS + 2, 11, 1, 3)];
-    let id = BundleId { home: G2, target: G1, ..bundles::id(1, 1) };
-    let end = Command::BundleEnd(bundles::end(id, &bundled, &[]));
+    let id = bundles::reversed(bundles::id(1, 1));
+    let end = bundles::end(id, &[0]);
     g1.both(|fixture| (fixture.prepare(alone, 1), fixture.resolve(alone, 1, Verdict::Commit)));
     g1.both(|fixture| (fixture.run_one(bundles::bundle(id, &bundled)), fixture.run_one(end.clone())));
     // Add rows after them, so that they are in chunks that garbage collection rewrites.

@@ -2,13 +2,13 @@
 
 use drachma_protocol::format::FORMAT;
 use drachma_protocol::ids::ShardId;
+use drachma_protocol::message::bundle::BundleRefusal;
 use drachma_protocol::message::client::{RefusalReason, VersionedReply};
 use drachma_protocol::message::moves::{
     CancelReason, CopyState, DeparturePhase, Destination, MoveAction, MoveCommand, MoveEnd, MoveOffer, MoveOrder,
     MoveOutput, MovePiece, OrderResult,
 };
 use drachma_protocol::message::operator::PageCall;
-use drachma_protocol::message::txn::BundleRefusal;
 use drachma_protocol::model::{Flags, Key, List, ListOf, ListedRows, Operation, PendingState, Reply, Sides};
 use drachma_protocol::wire::codec::Nothing;
 

@@ -2,7 +2,7 @@
 //! format version accepts both.
 
 use drachma_protocol::format::NEXT;
-use drachma_protocol::message::txn::BundleRefusal;
+use drachma_protocol::message::bundle::BundleRefusal;
 use drachma_protocol::model::{
     CaptureHold, List, ListOf, ListedRows, Members, Operation, PlaceHold, ReleaseHold, Transaction,
 };
@@ -133,7 +133,7 @@ fn dates_end_with_9998() {
         assert_eq!(result(&mut g1, &transaction), (rejected(Reason::Overflow), false));
     }
     assert_eq!(g2.prepare(dated(10, 11, late), 1), [VoteKind::No(Reason::Overflow.into())]);
-    let outputs = g1.run_one(bundle(id(1, 1), &[dated(11, 11, late)]));
+    let outputs = g2.run_one(bundle(id(1, 1), &[dated(11, 11, late)]));
     let [ApplyOutput::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
-    assert_eq!(vote.refused[..], [(0, BundleRefusal::No(Reason::Overflow))]);
+    assert_eq!(vote.refused[..], [(0, BundleRefusal::No(Reason::Overflow.into()))]);
 }

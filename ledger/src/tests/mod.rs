@@ -3,7 +3,7 @@
 mod account_moves;
 mod batches;
 mod bounds;
-mod bundles;
+pub(crate) mod bundles;
 mod capacity;
 mod closing;
 mod contention;
@@ -28,6 +28,7 @@ mod operators;
 mod periods;
 mod permissions;
 mod phases;
+mod plain;
 mod random;
 mod recorded;
 mod records;

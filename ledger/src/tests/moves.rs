@@ -224,12 +224,9 @@ fn a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
     let mut g2 = LedgerFixture::new(G2);
     let id = bundles::id(1, 1);
     let all = [move_money(1, 1, 11, 4)];
-    g1.run_one(bundles::bundle(id, &all));
-    g2.run_one(bundles::bundle(id, &all));
-    let end = Command::BundleEnd(bundles::end(id, &all, &[]));
-    g1.run_one(end.clone());
+    let decided = bundles::vote_and_decide(&mut g1, &mut g2, id, &bundles::raw(&all));
     move_shard(S0, &mut g1, &mut g2);
-    assert!(bundles::is_ended(&g2.run_one(end)));
+    g2.end_bundle(id, &decided);
     assert_eq!((g2.transfer(all[0]), g2.balance(1), g2.balance(11)), (Some(COMMITTED), 6, 14));
     move_shard(S0, &mut g2, &mut g1);
     let known = reloaded(&mut g2).view().outcome(TxnId::from(&all[0]));
@@ -241,10 +238,7 @@ fn a_bundle_records_nothing_under_an_id_that_has_left() {
     let mut g1 = LedgerFixture::new(G1);
     let mut g2 = LedgerFixture::new(G2);
     move_shard(S0, &mut g1, &mut g2);
-    let votes = bundles::refusals(&g1.run_one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
-    assert_eq!(
-        votes,
-        Some(vec![(0, drachma_protocol::message::txn::BundleRefusal::Moved)]),
-        "not `zero_amount`, which would be final"
-    );
+    let decided =
+        g1.decide_bundle(bundles::decision(bundles::id(1, 1), &bundles::raw(&[move_money(1, 1, 11, 0)]), None));
+    assert_eq!(bundles::results(&decided), [Some(TransferResult::Moved)], "not `zero_amount`, which would be final");
 }

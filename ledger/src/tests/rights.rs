@@ -1,10 +1,9 @@
 //! Tests read and write permissions, and that the history records the right user.
 
-use drachma_protocol::ids::{BundleId, ShardId};
+use drachma_protocol::ids::ShardId;
+use drachma_protocol::message::bundle::{Bundle, BundleDecide, BundleGrants, BundleRefusal};
 use drachma_protocol::message::client::RefusalReason;
-use drachma_protocol::message::command::{Bundle, BundleEnd, BundleGrants};
 use drachma_protocol::message::operator::PageCall;
-use drachma_protocol::message::txn::BundleRefusal;
 use drachma_protocol::model::UserRole::{self, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
     Add, Balance, BalanceCondition, CaptureHold, Condition, CreateResult, Key, KeyCondition, List, ListFilter, ListOf,
@@ -237,20 +236,15 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
     assert!(
         (0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, grant)| by.set(at, &grant))
     );
-    let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
-    for mut fixture in [LedgerFixture::new(G1), LedgerFixture::new(G2)] {
-        let outputs =
-            fixture.run_one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
-        let [ApplyOutput::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
-        assert_eq!(vote.refused, [(1, BundleRefusal::Denied)]);
-        let refused = vec![(1, Verdict::Abort)];
-        fixture.run_one(Command::BundleEnd(BundleEnd {
-            id,
-            count: 4,
-            at: Some(Date(0).into()),
-            refused,
-            body: Bytes::new(),
-        }));
+    let id = bundles::id(1, 1);
+    let items = bundles::raw(&all);
+    let mut g1 = LedgerFixture::new(G1);
+    let mut g2 = LedgerFixture::new(G2);
+    let asked = g2.run_one(Command::Bundle(Bundle { by: by.clone(), ..bundles::part(id, &items) }));
+    assert_eq!(bundles::refusals(&asked), Some(vec![(1, BundleRefusal::Denied)]));
+    let decide = bundles::decision(id, &items, Some(bundles::yes(id, 4)));
+    g2.end_bundle(id, &g1.decide_bundle(BundleDecide { by: by.clone(), ..decide }));
+    for fixture in [g1, g2] {
         assert_eq!((posted_by(&fixture).as_str(), fixture.ledger.view().totals().ids), ("alice bob alice", 3));
     }
     let more = (4..).take_while(|at| by.set(*at, &user("u", &[Poster], *at, &[]))).count();

@@ -1,8 +1,6 @@
 //! Tests that one tenant can neither spoil another's service, nor learn its names.
 
-use drachma_protocol::ids::BundleId;
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, RowsRequest};
-use drachma_protocol::message::command::{Bundle, BundleGrants};
 use drachma_protocol::message::cut::CompletenessRequest;
 use drachma_protocol::model::{
     AccountName, ChangeContent, ChangeFilter, Condition, Key, KeyParts, Label, LedgerDefinition, List, ListOf,
@@ -283,11 +281,9 @@ fn no_command_reveals_whether_a_name_exists_in_another_ledger() {
                     .chain([transfers(&[to]), transfers(&[from]), cancel(from)])
                     .collect(),
                 _ => {
-                    let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
-                    let bundle = Bundle { id, count: 1, body: to_vec(&[to][..]).into(), by: BundleGrants::default() };
                     let prepares =
                         transactions.into_iter().map(|transaction| CrossGroupTxn::new(transaction, 1).prepare());
-                    prepares.chain([prepare(to, 1), Command::Bundle(bundle)]).collect::<Vec<_>>()
+                    prepares.chain([prepare(to, 1), bundles::bundle(bundles::id(1, 1), &[to])]).collect::<Vec<_>>()
                 }
             };
             let leaks = |command: &Command| {

@@ -2,24 +2,24 @@
 //! of both kinds, cancels, swaps, scans, pending transfers and their ends, chains, closed and reopened accounts, and
 //! balance histories.
 
-use drachma_protocol::ids::{AccountId, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, ReplicaId, TransferId, TxnId};
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Decide, EntryContent, Forget, LeaderStart,
-    Prepare, ReadCommand, Resolve, Verdict,
+    Begin, Cancel, ClientCommand, Command, CommandKind, Decide, EntryContent, Forget, LeaderStart, Prepare,
+    ReadCommand, Resolve, Verdict,
 };
 use drachma_protocol::message::operator::AccountsCall;
-use drachma_protocol::message::txn::BundleRefusal;
 use drachma_protocol::model::{
     Action, Add, Balance, BalanceCondition, CaptureHold, Condition, Expire, Flags, Grant, Key, KeyCondition,
     NewAccount, Operation, PendingState, PendingTransfer, PlaceHold, Put, Reason, ReleaseHold, Reply, Scan, ScanRows,
-    Sides, Swap, SwappedValues, Transaction, Transfer, UserRole, Value,
+    Sides, Swap, SwappedValues, Transaction, Transfer, TxnName, UserRole, Value,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::{Rng, test_rounds};
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
-use crate::output::{ApplyOutput, PreparedBundle, TxnOutput};
+use crate::output::{ApplyOutput, TxnOutput};
+use crate::tests::bundles::{decision, end, id, part, reversed, yes};
 use crate::tests::{G1, G2, LONG, LedgerFixture, attempt, attempt_at, client, create, genesis, move_money, sent_by};
 use crate::{Ledger, LedgerLimits, swap_replies};
 
@@ -55,7 +55,7 @@ pub(super) struct Coverage {
     pending: [u64; 4],
     // Pending transfers that expired by a transaction across both groups.
     expired_cross_group: u64,
-    // Bundles that are prepared, and that have ended.
+    // Bundles that are open, and ends that are stored.
     bundles: [u64; 2],
 }
 
@@ -121,9 +121,7 @@ impl Coverage {
     }
 
     fn count(&mut self, ledger: &Ledger, outputs: &[ApplyOutput]) {
-        let own = ledger.bundles().coordinated_by(G1);
-        let other = ledger.bundles().coordinated_elsewhere(G1);
-        self.bundles[0] += (own.len() + other.len()) as u64;
+        self.bundles[0] += ledger.bundles().votes().len() as u64;
         self.bundles[1] += ledger.bundles().ends().len() as u64;
         let totals = ledger.view().totals();
         self.in_doubt += totals.in_doubt;
@@ -223,43 +221,41 @@ impl RandomHistory {
         }
     }
 
-    /// A new bundle to or from the other group, with some ids that exist.
+    /// A bundle of the other group, or the decision on one of this group, with some ids that exist.
     fn bundle(&mut self) -> Command {
         let own = self.rng.chance(50);
-        let transfer = |story: &mut RandomHistory| {
+        let item = |story: &mut RandomHistory| {
             let here = story.account(true).0;
             let away = story.account(false).0;
             let (debit, credit) = if own { (here, away) } else { (away, here) };
-            move_money(story.id(), debit, credit, u128::from(1 + story.rng.below(9)))
+            let transfer = move_money(story.id(), debit, credit, u128::from(1 + story.rng.below(9)));
+            if story.rng.chance(50) {
+                return Action::from(transfer);
+            }
+            let name: TxnName = format!("pay-{}@~{}", transfer.id.0, if own { 1 } else { 11 }).parse().unwrap();
+            let legs = [transfer, move_money(0, credit, debit, 2)];
+            let legs = legs.map(|leg| Operation::Transfer(Transfer { id: TransferId(0), ..leg }));
+            Transaction::new(TransferId(0), Vec::new(), legs.to_vec()).named(name).into()
         };
-        let transfers: Vec<Transfer> = (0..1 + self.rng.below(6)).map(|_| transfer(self)).collect();
-        let (home, target) = if own { (G1, G2) } else { (G2, G1) };
-        let ballot = Ballot { round: self.round, replica: ReplicaId(1) };
+        let items: Vec<Action> = (0..1 + self.rng.below(6)).map(|_| item(self)).collect();
         self.last_bundle += 1;
-        let id = BundleId { home, target, ballot, number: self.last_bundle };
-        Command::Bundle(Bundle {
-            id,
-            count: transfers.len() as u32,
-            body: to_vec(&transfers).into(),
-            by: Default::default(),
-        })
+        let id = id(self.round, self.last_bundle);
+        if own {
+            Command::BundleDecide(decision(id, &items, Some(yes(id, items.len()))))
+        } else {
+            Command::Bundle(part(reversed(id), &items))
+        }
     }
 
     /// An end that fits the votes of this group, or one that has no bundle.
     fn end_of_bundle(&mut self) -> Command {
-        let bundles = self.fixture.ledger.bundles();
-        let open = [bundles.coordinated_by(G1), bundles.coordinated_elsewhere(G1)].concat();
-        let Some(PreparedBundle { bundle, vote }) = open.get(self.rng.below(1 + open.len() as u64) as usize) else {
-            return Command::BundleEnd(BundleEnd::default());
+        let open = self.fixture.ledger.bundles().votes();
+        let Some(vote) = open.get(self.rng.below(1 + open.len() as u64) as usize) else {
+            return end(reversed(id(self.round, self.last_bundle)), &[]);
         };
-        let verdict = |(index, refusal): &(u32, BundleRefusal)| match refusal {
-            BundleRefusal::No(reason) => (*index, Verdict::Reject((*reason).into())),
-            _ => (*index, Verdict::Abort),
-        };
-        let refused = vote.refused.iter().map(verdict).collect();
-        let at = Some(vote.at);
-        let body = bundle.body.clone();
-        Command::BundleEnd(BundleEnd { id: bundle.id, count: bundle.count, at, refused, body })
+        let commits: Vec<u32> =
+            (0..vote.count).filter(|at| vote.refusal(*at).is_none() && self.rng.chance(80)).collect();
+        end(vote.id, &commits)
     }
 
     fn client(&mut self, kind: CommandKind, body: Vec<u8>, count: u32) -> Command {

@@ -3,6 +3,7 @@
 //! A *collector* reads what one disk has into a *salvage*. The *merge* combines the salvages into one consistent
 //! history, and reports what it had to leave out as *findings*.
 
+mod bundles;
 mod going_back;
 mod keys;
 mod old_copies;
@@ -22,7 +23,7 @@ use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::{Nothing, from_slice};
 
 use super::account_moves::move_accounts;
-use super::bundles::{bundle, id};
+use super::bundles::{id, payment, vote_and_decide};
 use super::controls::{force, freeze, limit};
 use super::keys::{CrossGroupTxn, key_of, pair, pay, put, transaction_of};
 use super::misleading::{derived, lenient_pair, with_duplicate_id};
@@ -300,17 +301,7 @@ fn a_commit_in_a_healthy_group_survives_the_loss_of_the_homes_decision() {
 }
 
 #[test]
-fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
-    let (mut g1, mut g2) = pair();
-    let all = [move_money(1, 1, 11, 4), move_money(2, 2, 12, 11)];
-    g1.run_one(bundle(id(1, 1), &all));
-    g2.run_one(bundle(id(1, 1), &all));
-    g1.run_one(bundle(id(1, 2), &[move_money(3, 3, 13, 1)]));
-    let after = merge([healthy(&g1), healthy(&g2)]);
-    assert_eq!((after.plan.exact_until, after.balances([1, 11, 2, 12, 3])), (None, [6, 14, 10, 10, 10]));
-    assert_eq!(after.outcomes(), [(2, Outcome::Rejected(Reason::ExceedsCredits))]);
-    assert_eq!(after.kinds(), ["undecided"]);
-
+fn a_record_gives_the_legs_of_its_name() {
     // The record of a name in the healthy group supplies the operations that the other group has lost.
     let (mut g1, mut g2) = pair();
     let at_home = name_in(G2, "shop", 0);
@@ -330,23 +321,6 @@ fn bundles_end_by_their_votes_and_a_record_gives_the_legs_of_its_name() {
     assert_eq!(merge([survivor(&g1, 2), healthy(&g2)]).record().name, away, "the survivor has prepared it");
     let after = merge([survivor(&g1, 1), healthy(&g2)]);
     assert_eq!((after.kinds(), after.rows), (vec!["incomplete"], vec![]), "no record is invented");
-}
-
-#[test]
-fn a_lost_group_without_shards_takes_its_votes_along() {
-    let (mut g1, mut g2) = pair();
-    let refused = bundle(id(1, 1), &[Transfer { ledger: 2, ..move_money(1, 1, 11, 4) }]);
-    g2.run_one(refused.clone());
-    move_shard(ShardId(1), &mut g2, &mut g1);
-    assert_eq!(merge([healthy(&g1), vec![]]).plan.exact_until, None, "one vote is no answer");
-
-    g1.run_one(refused);
-    let whole = merge([healthy(&g1), healthy(&g2)]);
-    assert_eq!(whole.outcomes(), [(1, Outcome::Rejected(Reason::LedgerMismatch))]);
-    assert_eq!((whole.plan.exact_until, whole.plan.awaited), (None, vec![]));
-    let RecoveryPlan { damaged, awaited, exact_until, .. } = merge([healthy(&g1), vec![]]).plan;
-    assert_eq!((damaged, awaited), (vec![], vec![G2]));
-    assert!(exact_until.is_some_and(|mark| mark.timestamp <= whole.rows[0].at.timestamp));
 }
 
 #[test]
@@ -535,8 +509,7 @@ fn no_forged_byte_panics_a_merge() {
     let (mut g1, mut g2) = pair();
     commit_both(&mut g1, &mut g2, named(&name_in(G1, "shop", 0), &[], &[pay(1, 11, 4), put(&key_of(G1, 0), "a")]));
     commit_both(&mut g1, &mut g2, create_hold(2, 2, 12, 3, Span::from_millis(9)));
-    g1.run_one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
-    g2.run_one(bundle(id(1, 1), &[move_money(3, 3, 13, 1)]));
+    vote_and_decide(&mut g1, &mut g2, id(1, 1), &[move_money(3, 3, 13, 1).into(), payment(1, &[pay(14, 15, 1)])]);
     let genuine = to_vec(&[disks(&g1, 1, (2, 6), None), healthy(&g2)].concat());
     for (at, mask) in (0..genuine.len()).flat_map(|at| [(at, 1), (at, 0x7f)]) {
         let mut forged = genuine.clone();
