@@ -48,7 +48,7 @@ pub(crate) fn serve(map: ShardMap) -> Serve {
         map,
         coordinated: Vec::new(),
         in_doubt: Vec::new(),
-        bundles: Vec::new(),
+        bundle_votes: Vec::new(),
         bundle_ends: Vec::new(),
         departures: Vec::new(),
     }

@@ -14,6 +14,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use drachma_actors::replica::Replica;
 use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_ledger::output::{ApplyOutput, TxnOutput};
 use drachma_ledger::{Genesis, Ledger, LedgerLimits};
 use drachma_protocol::ids::{
     AccountId, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Slot, TransferId,
@@ -21,18 +22,17 @@ use drachma_protocol::ids::{
 use drachma_protocol::log::record::WalRecord;
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{
-    BUNDLE_LIMIT, Bundle, BundleEnd, ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT,
-};
+use drachma_protocol::message::bundle::{BUNDLE_LIMIT, Bundle, BundleDecide, BundleItem};
+use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, FORMAT};
 use drachma_protocol::message::paxos::{Accept, Prepare, Synchronise};
 use drachma_protocol::model::{
-    Condition, Grant, Key, KeyCondition, Operation, PlaceHold, Put, Transaction, Transfer, Value,
+    Action, Condition, Grant, Key, KeyCondition, Operation, PlaceHold, Put, Transaction, Transfer, Value,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
-use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_protocol::time::{Date, LogTime, Span, Time};
+use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
 
 use cluster::Cluster;
 use named::Shape;
@@ -125,30 +125,48 @@ fn apply(rounds: usize, commands: usize, transfers: usize) -> usize {
     rounds * commands * transfers
 }
 
-/// Two groups that prepare and end a bundle of transfers from one to the other.
+/// Applies an entry with one command of a bundle, and returns what the other group is told.
+fn apply_bundle_command(ledger: &mut Ledger, command: Command) -> TxnOutput {
+    let content = EntryContent::Commands(vec![command]);
+    let mut outputs = Vec::new();
+    ledger.begin(ledger.applied(), to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }));
+    while !ledger.apply(512, &mut outputs) {}
+    let Some(ApplyOutput::Txn(output)) = outputs.pop() else { panic!("each command has an output") };
+    output
+}
+
+/// Two groups that vote on, decide and end a bundle of transfers from one to the other.
 fn bundles(rounds: usize) -> usize {
     let mut ledgers = [GROUP, OTHER].map(|group| Ledger::new(1, &genesis_of(group, 2)));
+    let [home, target] = &mut ledgers;
     let mut source = TransferSource::new();
-    let mut outputs = Vec::new();
-    for number in 0..rounds as u64 {
-        let transfer = |source: &mut TransferSource| {
+    for number in 1..=rounds as u64 {
+        let mut credits = Vec::new();
+        let mut actions = Vec::new();
+        for _ in 0..BUNDLE_LIMIT {
             let transfer = source.transfer();
-            Transfer { credit: AccountId(transfer.credit.0 + u128::from(ACCOUNTS)), ..transfer }
-        };
-        let body: Vec<Transfer> = (0..BUNDLE_LIMIT).map(|_| transfer(&mut source)).collect();
-        let id = BundleId { home: GROUP, target: OTHER, ballot: Ballot::default(), number };
-        let bundle = Bundle { id, count: BUNDLE_LIMIT as u32, body: to_vec(&body).into(), by: Default::default() };
-        let end =
-            BundleEnd { id, count: bundle.count, at: Some(Moment::default()), refused: Vec::new(), body: Bytes::new() };
-        for command in [Command::Bundle(bundle), Command::BundleEnd(end)] {
-            let content = EntryContent::Commands(vec![command]);
-            let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
-            for ledger in &mut ledgers {
-                ledger.begin(ledger.applied(), entry.clone());
-                while !ledger.apply(512, &mut outputs) {}
-                outputs.clear();
-            }
+            let transfer = Transfer { credit: AccountId(transfer.credit.0 + u128::from(ACCOUNTS)), ..transfer };
+            let action = Action::from(transfer);
+            BundleItem::of((&transfer).into(), &action, &[GROUP, OTHER], OTHER).encode(&mut credits);
+            action.encode(&mut actions);
         }
+        let id = BundleId { home: GROUP, target: OTHER, ballot: Ballot::default(), number };
+        let bundle = Bundle { id, count: BUNDLE_LIMIT as u32, body: credits.into(), by: Default::default() };
+        let TxnOutput::BundleVoted(vote) = apply_bundle_command(target, Command::Bundle(bundle)) else {
+            panic!("the target votes")
+        };
+        let decide = BundleDecide {
+            number,
+            sequence: number,
+            groups: [GROUP, OTHER].repeat(BUNDLE_LIMIT),
+            votes: vec![vote],
+            body: actions.into(),
+            ..BundleDecide::default()
+        };
+        let TxnOutput::BundleDecided(mut decided) = apply_bundle_command(home, Command::BundleDecide(decide)) else {
+            panic!("the home decides")
+        };
+        apply_bundle_command(target, Command::BundleEnd(decided.ends.remove(0)));
     }
     let posted = ledgers.map(|ledger| ledger.view().totals().posted);
     assert_eq!(posted, [(rounds * BUNDLE_LIMIT) as u64; 2]);

@@ -1,442 +1,376 @@
-//! Bundles: plain transfers to another group that are prepared and resolved together.
+//! The coordinator's side of bundles, in which many raw transfers and plain payments share one two-phase commit.
 //!
 //! ```text
-//! client -> home: Bundle logged ---------> own votes -+-> client answered -> home: BundleEnd logged -+
-//!             +-> target: Bundle logged -> votes -----+                                              v
-//!                                                                                        target: BundleEnd logged
+//! client ─▶ coordinator ── Bundle: sides ──▶ [Bundle] reserves
+//!                       ◀─ BundleVote ──────
+//! client ◀─ [BundleDecide] id, own sides, record
+//!                       ── BundleEnd ──────▶ [BundleEnd] posts or releases
+//!                       ◀─ BundleEnded ─────
 //! ```
 //!
-//! The votes are applied state of both groups, and nothing but them decides (no deadline, no cancellation, no new
-//! leader). So every leader computes the same end from them, and the client gets its response as soon as both are
-//! known. If both groups refuse a transfer, the home's reason counts. The end is sent to the target after it is applied
-//! at home; until then, the target keeps its votes. Afterwards it gives no vote from which a deposed leader would draw
-//! another final answer.
+//! While some bundles await their votes, further items queue for the next one. So bundles grow with the load, without a
+//! timer. One bundle covers all targets, except that [`lanes`](super::lanes) keeps the late ones apart.
+//! [`crate::two_phase_commit`] has the proof.
 //!
-//! Nothing in a bundle waits for an account. A transfer that would have to continues as a transaction of its own, which
-//! can. While some bundles are in progress with a group, further transfers are gathered for the next one. So bundles
-//! grow with the load, without a timer.
+//! # Invariants
+//!
+//! - A bundle gets one `BundleDecide`, and only the first output for it counts. A second decision could commit what the
+//!   first has released, and the void of a copy could release what the original has committed.
+//! - A bundle stays in `running` until that output, and each end that commits something stays in `ends` until its
+//!   target has acknowledged it. So a bundle of this or an earlier leader that is in neither commits nothing that a
+//!   target still holds.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use drachma_ledger::commit::votes::{merge_refusals, refusal_verdicts};
+use drachma_ledger::merge_replies;
+use drachma_ledger::output::{DecidedBundle, ItemVerdict};
 use drachma_protocol::ids::{Ballot, BundleId, GroupId};
+use drachma_protocol::message::bundle::{BundleEnd, BundleVote, ITEM_BYTES};
 use drachma_protocol::message::client::TransactionDone;
-use drachma_protocol::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command};
-use drachma_protocol::message::txn::{BundleRefusal, BundleVote, Probe, TxnMessage};
-use drachma_protocol::model::{Action, Outcome, Transfer, TransferResult};
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::txn::{PROBE_LIMIT, Probe, TxnMessage};
+use drachma_protocol::model::{Action, Outcome, TransferResult};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::Time;
-use drachma_protocol::wire::codec::{Encode, encode_array_len};
+use drachma_protocol::time::{Span, Time};
+use drachma_protocol::wire::codec::Encode;
 
-use super::peers::Peers;
-use super::requests::{RequestItem, Requests};
-use crate::role::local::Serve;
+use super::bundle_builder::{BundleBuilder, RunningBundle, SentItem, sides_of};
+use super::lanes::{Lane, Lanes, QueuedItem, Standing};
+use super::requests::RequestItem;
+use super::serving::ServingCoordinator;
 use crate::role::{Event, Timer};
-use crate::two_phase_commit::bundle_ends::PendingBundleEnds;
 use crate::two_phase_commit::role::Context;
 
-/// A client's transfer that waits for a bundle.
-#[derive(Clone, Debug)]
-struct QueuedTransfer {
-    item: RequestItem,
-    transfer: Transfer,
-}
-
-impl QueuedTransfer {
-    /// Continues as a transaction of its own.
-    fn alone(self) -> (RequestItem, Action) {
-        (self.item, Action::from(self.transfer))
-    }
-}
-
-/// All bundles of a coordinator, and the transfers for the next ones.
+/// All bundles of a coordinator, and the items for the next ones.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoordinatorBundles {
-    gathered: BTreeMap<GroupId, BundleQueue>,
-    progress: BTreeMap<BundleId, BundlePhase>,
-    ends: PendingBundleEnds,
-    // Transfers whose id was in progress, with the bundle that refused them.
-    busy: Vec<(BundleId, QueuedTransfer)>,
+    lanes: Lanes,
+    /// This leader's bundles whose decisions are not applied yet, by number.
+    running: BTreeMap<u64, RunningBundle>,
+    /// The ends that commit something, and that their targets have not acknowledged.
+    ends: BTreeMap<BundleId, BundleEnd>,
+    /// The number of decisions that this leader has proposed.
+    sequence: u64,
 }
 
-#[derive(Clone, Debug, Default)]
-struct BundleQueue {
-    items: VecDeque<QueuedTransfer>,
-    // When the wait for a silent target ends. Meanwhile it counts as a peer with work, and so is probed.
-    waits_until: Option<Time>,
-    // The earliest deadline of a waiting client.
-    until: Option<Time>,
-}
-
-impl BundleQueue {
-    /// Begins, continues or ends the wait for a message from a silent target. Returns whether the transfers wait.
-    ///
-    /// A bundle cannot be aborted, so none begins with a group that may be down. But a target that is only slow must
-    /// not get separate transactions: they cost it five times as much, so it would fall further behind. Transfers to a
-    /// group that is known to be unavailable do not wait.
-    fn await_target(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
-        let has_time = self.waits_until.is_none_or(|until| cx.now < until);
-        let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
-        if waits && self.waits_until.is_none() {
-            self.waits_until = Some(cx.now + cx.shared.inquiry_wait(target, 1));
-            peers.add([target], cx.now + cx.shared.probe_after);
-            cx.send(target, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..Probe::default() }));
-        } else if !waits && self.waits_until.take().is_some() {
-            peers.remove([target]);
-        }
-        waits
+/// Whether an action may be an item of a bundle.
+pub(super) fn fits_bundle(action: &Action) -> bool {
+    match action {
+        Action::Transfer(transfer) => !transfer.debit.is_name_home(),
+        Action::Transaction(transaction) => transaction.is_plain_payment() && action.encoded_len() <= ITEM_BYTES,
+        Action::Expire(_) => false,
     }
-}
-
-#[derive(Clone, Debug)]
-enum BundlePhase {
-    /// Votes are missing.
-    Voting(Box<BundleVoting>),
-    /// The end is being logged.
-    Ending,
-    /// The end is applied here, and the target has not acknowledged it.
-    Ended(BundleEnd),
-}
-
-#[derive(Clone, Debug)]
-struct BundleVoting {
-    bundle: Bundle,
-    // Empty if another leader began the bundle. Clients that no longer wait have no item.
-    items: Vec<(Option<RequestItem>, Transfer)>,
-    own: Option<BundleVote>,
-    other: Option<BundleVote>,
-    // The earliest deadline of a waiting client.
-    until: Option<Time>,
 }
 
 /// The result for a client whose deadline has passed.
-fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
-    let unavailable = cx.shared.leaders.unavailable(target);
+fn late_result(action: &Action, cx: &Context<'_>) -> TransactionDone {
+    let unavailable = cx.shared.participants(action).others().any(|group| cx.shared.leaders.unavailable(group));
     if unavailable { TransferResult::Unavailable.into() } else { TransferResult::Unknown.into() }
 }
 
 impl CoordinatorBundles {
-    pub(super) fn gather(&mut self, target: GroupId, item: RequestItem, transfer: Transfer) {
-        self.gathered.entry(target).or_default().items.push_back(QueuedTransfer { item, transfer });
-    }
-
-    /// Continues the bundles of the previous leader. Those without an end get the same one, from the same votes.
-    pub(super) fn recover(&mut self, serve: &mut Serve, peers: &mut Peers, cx: &Context<'_>) {
-        for prepared in std::mem::take(&mut serve.bundles) {
-            planted!(Bug::BundlesForgotten => continue, else {});
-            let id = prepared.bundle.id;
-            let own = Some(prepared.vote);
-            peers.add([id.target], cx.now);
-            let voting = BundleVoting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
-            self.progress.insert(id, BundlePhase::Voting(Box::new(voting)));
-            planted!(Bug::BundleAborted => self.abort(id, cx.now), else {});
-        }
-        for end in std::mem::take(&mut serve.bundle_ends) {
-            peers.add([end.id.target], cx.now);
-            self.progress.insert(end.id, BundlePhase::Ended(end));
-        }
-    }
-
-    /// Begins the next bundles, and adds them to the proposals. Returns transfers that have to continue separately.
-    pub(super) fn begin(
-        &mut self,
-        ballot: Ballot,
-        requests: &mut Requests,
-        peers: &mut Peers,
-        proposals: &mut Vec<Command>,
-        cx: &mut Context<'_>,
-    ) -> Vec<(RequestItem, Action)> {
-        let mut alone = Vec::new();
-        for (target, gathered) in &mut self.gathered {
-            let late = late_result(*target, cx);
-            while let Some(QueuedTransfer { item, .. }) = gathered.items.front()
-                && requests.deadline(*item) <= cx.now
-            {
-                requests.finish(*item, &late, cx.effects);
-                gathered.items.pop_front();
-            }
-
-            let is_silent = !gathered.items.is_empty() && !cx.shared.leaders.responds(*target, cx.now);
-            if !gathered.await_target(*target, is_silent, peers, cx) && is_silent {
-                alone.extend(gathered.items.drain(..).map(QueuedTransfer::alone));
-            } else if !is_silent && !gathered.items.is_empty() {
-                let with_target = || self.progress.iter().filter(|(id, _)| id.target == *target);
-                let voting = with_target().filter(|(_, progress)| matches!(progress, BundlePhase::Voting(_))).count();
-                let capacity = BUNDLES_PER_TARGET.saturating_sub(with_target().count());
-                for _ in 0..cx.shared.limits.bundles.saturating_sub(voting).min(capacity) {
-                    if gathered.items.is_empty() {
-                        break;
-                    }
-                    let voting = BundleVoting::new(ballot, *target, &mut gathered.items, requests, cx);
-                    let bundle = voting.bundle.clone();
-                    peers.add([*target], cx.now + cx.shared.probe_after);
-                    self.progress.insert(bundle.id, BundlePhase::Voting(Box::new(voting)));
-                    proposals.push(Command::Bundle(bundle.clone()));
-                    cx.send(*target, None, TxnMessage::Bundle(bundle));
-                }
-            }
-            gathered.until = gathered.items.front().map(|queued| requests.deadline(queued.item));
-        }
-        alone
-    }
-
-    /// Proposes the ends, if it is time or there are other proposals.
-    pub(super) fn propose_ends(&mut self, proposals: &mut Vec<Command>, now: Time) {
-        self.ends.propose(proposals, now);
-    }
-
-    pub(super) fn on_own_vote(
-        &mut self,
-        vote: BundleVote,
-        requests: &mut Requests,
-        cx: &mut Context<'_>,
-    ) -> Vec<(RequestItem, Action)> {
-        let id = vote.id;
-        if let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&id) {
-            voting.own.get_or_insert(vote);
-        }
-        self.decide(id, requests, cx)
-    }
-
-    /// Handles the votes of a target. If the bundle has ended, the target has not heard it.
-    pub(super) fn on_vote(
-        &mut self,
-        vote: BundleVote,
-        serving: Ballot,
-        requests: &mut Requests,
-        cx: &mut Context<'_>,
-    ) -> Vec<(RequestItem, Action)> {
-        let id = vote.id;
-        // `row` labels the trace event with the matching row of the inquiry table in `recovery.rs`.
-        let (row, end) = match self.progress.get_mut(&id) {
-            Some(BundlePhase::Voting(voting)) => {
-                voting.other.get_or_insert(vote);
-                return self.decide(id, requests, cx);
-            }
-            Some(BundlePhase::Ending) => return Vec::new(),
-            Some(BundlePhase::Ended(end)) => ("I3", BundleEnd { body: Bytes::new(), ..end.clone() }),
-            // A newer leader began this bundle, so this one cannot know its state.
-            None if id.ballot > serving => return Vec::new(),
-            // The bundle had no effect here, or the target has already applied its end and this vote is a late copy.
-            // Either way it is safe to tell the target to release it.
-            None => (if id.ballot < serving { "I4" } else { "I5" }, BundleEnd { id, ..BundleEnd::default() }),
-        };
-        cx.effects.trace(Event::Inquiry, || format!("{row} {id}"));
-        cx.send(id.target, None, TxnMessage::BundleEnd(end));
-        Vec::new()
-    }
-
-    /// Ends a bundle if all votes are there: answers the clients, and prepares the end for the log. Returns transfers
-    /// that have to continue separately.
-    fn decide(&mut self, id: BundleId, requests: &mut Requests, cx: &mut Context<'_>) -> Vec<(RequestItem, Action)> {
-        let Some(BundlePhase::Voting(voting)) = self.progress.get_mut(&id) else { return Vec::new() };
-        if voting.own.is_none() || voting.other.is_none() {
-            return Vec::new();
-        }
-        let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) else {
-            return Vec::new();
-        };
-        let BundleVoting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
-        let at = own.at.latest(other.at);
-        let refusals = merge_refusals(own.refused.clone(), other.refused);
-        let verdicts = refusal_verdicts(&bundle, &refusals, &own.refused);
-
-        // Clients can be answered before the end is logged. Both votes are applied state, and any later leader derives
-        // the same verdicts from them.
-        let mut alone = Vec::new();
-        let mut refused = refusals.iter().peekable();
-        let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
-        for (index, (item, transfer)) in (0..).zip(items) {
-            let refusal = refused.next_if(|(refused, _)| *refused == index).map(|(_, refusal)| *refusal);
-            let Some(item) = item else { continue };
-            let done = match refusal {
-                None => {
-                    requests.finish(item, &committed, cx.effects);
-                    continue;
-                }
-                Some(BundleRefusal::Known(outcome)) => {
-                    TransactionDone { replayed: true, ..TransferResult::Done(outcome).into() }
-                }
-                Some(BundleRefusal::No(reason)) => TransferResult::Done(Outcome::Rejected(reason)).into(),
-                Some(BundleRefusal::Moved) => TransferResult::Moved.into(),
-                Some(BundleRefusal::Denied) => TransferResult::Denied.into(),
-                Some(BundleRefusal::Busy) => {
-                    self.busy.push((id, QueuedTransfer { item, transfer }));
-                    continue;
-                }
-                Some(BundleRefusal::Later) => {
-                    alone.push((item, Action::from(transfer)));
-                    continue;
-                }
-            };
-            requests.finish(item, &done, cx.effects);
-        }
-
-        // The target must not get the end before it is applied here: it would forget its votes, which a new leader
-        // still needs.
-        let end = BundleEnd { id, count: bundle.count, at: Some(at), refused: verdicts, body: Bytes::new() };
-        planted!(Bug::BundleEndTooEarly => cx.send(id.target, None, TxnMessage::BundleEnd(end.clone())), else {});
-        self.ends.push(end, cx.now);
-        alone
-    }
-
-    /// Ends a bundle without its votes.
-    #[cfg(any(feature = "planted", debug_assertions))]
-    fn abort(&mut self, id: BundleId, now: Time) {
-        if let Some(BundlePhase::Voting(voting)) = self.progress.insert(id, BundlePhase::Ending) {
-            let count = voting.bundle.count;
-            let at = Some(drachma_protocol::time::Moment::default());
-            let refused = (0..count).map(|index| (index, drachma_protocol::message::command::Verdict::Abort)).collect();
-            self.ends.push(BundleEnd { id, count, at, refused, body: Bytes::new() }, now);
-        }
-    }
-
-    /// Sends an end that is applied here to the target. Returns transfers that waited for it.
-    pub(super) fn on_ended_here(&mut self, end: BundleEnd, cx: &mut Context<'_>) -> Vec<(RequestItem, Action)> {
-        let id = end.id;
-        cx.send(id.target, None, TxnMessage::BundleEnd(BundleEnd { body: Bytes::new(), ..end.clone() }));
-        self.progress.insert(id, BundlePhase::Ended(end));
-
-        // A busy transfer continues once its bundle and all earlier ones have ended, because any of them may hold its
-        // id.
-        let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, BundlePhase::Ended(_)));
-        let oldest = open.map(|(open, _)| if open.ballot == id.ballot { open.number } else { 0 }).min();
-        let over = |(newest, _): &mut (BundleId, QueuedTransfer)| oldest.is_none_or(|oldest| newest.number < oldest);
-        let mut alone = Vec::new();
-        // Most are retries of overloaded clients, for which another bundle finds the outcome at little cost. An id that
-        // is still in progress then belongs to a transaction, and only a transaction can wait for that.
-        for (refused_by, mut queued) in self.busy.extract_if(.., over) {
-            if std::mem::replace(&mut queued.item.was_busy, true) {
-                alone.push(queued.alone());
-            } else {
-                self.gathered.entry(refused_by.target).or_default().items.push_back(queued);
-            }
-        }
-        alone
-    }
-
-    /// Handles an acknowledgement. Returns whether it is the first one.
-    pub(super) fn on_ended_there(&mut self, id: BundleId, peers: &mut Peers) -> bool {
-        let is_first = matches!(self.progress.get(&id), Some(BundlePhase::Ended(_)));
-        if is_first {
-            self.progress.remove(&id);
-            peers.remove([id.target]);
-        }
-        is_first
-    }
-
-    /// The bundles for which a target owes a vote or an acknowledgement.
+    /// The bundles for which a target owes a vote or an acknowledgement, as far as they fit into a probe.
     pub(super) fn owed(&self, target: GroupId) -> Vec<BundleId> {
-        let is_owed = |(id, progress): &(&BundleId, &BundlePhase)| {
-            id.target == target
-                && match progress {
-                    BundlePhase::Voting(voting) => voting.other.is_none(),
-                    BundlePhase::Ending => false,
-                    BundlePhase::Ended(_) => true,
-                }
-        };
-        self.progress.iter().filter(is_owed).map(|(id, _)| *id).collect()
+        let asked = self.running.values().filter_map(|running| Some(running.unanswered(target)?.id));
+        asked.chain(self.ends.keys().copied().filter(|id| id.target == target)).take(PROBE_LIMIT).collect()
     }
 
     /// Whether the target's vote on an earlier bundle is missing. It votes in order, so that vote or its bundle is
     /// lost.
     pub(super) fn has_gap_before(&self, id: BundleId) -> bool {
-        let first = BundleId { home: id.home, target: id.target, ..BundleId::default() };
-        self.progress
-            .range(first..id)
-            .any(|(_, phase)| matches!(phase, BundlePhase::Voting(voting) if voting.other.is_none()))
+        self.running.range(..id.number).any(|(_, running)| running.unanswered(id.target).is_some())
     }
 
     pub(super) fn resend(&self, target: GroupId, missing: &[BundleId], cx: &mut Context<'_>) {
-        for id in missing.iter().filter(|id| id.target == target) {
-            let message = match self.progress.get(id) {
-                Some(BundlePhase::Voting(voting)) if voting.other.is_none() => {
-                    TxnMessage::Bundle(voting.bundle.clone())
-                }
-                Some(BundlePhase::Ended(end)) => TxnMessage::BundleEnd(end.clone()),
-                _ => continue,
-            };
-            cx.effects.trace(Event::SentAgain, || format!("{id}"));
-            cx.send(target, None, message);
-        }
-    }
-
-    /// Responds to clients whose deadline has passed. Their transfers continue, and may commit.
-    pub(super) fn on_timer(&mut self, requests: &mut Requests, cx: &mut Context<'_>) {
-        for (id, progress) in &mut self.progress {
-            let BundlePhase::Voting(voting) = progress else { continue };
-            if voting.until.is_none_or(|until| until > cx.now) {
-                continue;
+        for id in missing.iter().take(PROBE_LIMIT).filter(|id| id.target == target) {
+            let asked = self.running.get(&id.number).and_then(|running| running.unanswered(target));
+            let asked = asked.filter(|bundle| bundle.id == *id).cloned().map(TxnMessage::Bundle);
+            if let Some(message) = asked.or_else(|| self.ends.get(id).cloned().map(TxnMessage::BundleEnd)) {
+                cx.effects.trace(Event::SentAgain, || format!("{id}"));
+                cx.send(target, None, message);
             }
-            cx.effects.timer(Timer::CoordinatorDeadline);
-            let late = late_result(id.target, cx);
-            for (item, _) in &mut voting.items {
-                if let Some(item) = item.take_if(|item| requests.deadline(*item) <= cx.now) {
-                    requests.finish(item, &late, cx.effects);
-                }
-            }
-            voting.until = voting.items.iter().filter_map(|(item, _)| *item).map(|item| requests.deadline(item)).min();
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let gathered = || self.gathered.values();
-        let asked = gathered().filter_map(|gathered| gathered.waits_until);
-        let until = self.progress.values().filter_map(|progress| match progress {
-            BundlePhase::Voting(voting) => voting.until,
-            BundlePhase::Ending | BundlePhase::Ended(_) => None,
-        });
-        asked.chain(gathered().filter_map(|gathered| gathered.until)).chain(until).chain(self.ends.deadline()).min()
+        self.running.values().filter_map(RunningBundle::deadline).chain(self.lanes.next_expiry).min()
     }
 
     pub(super) fn summary(&self) -> String {
-        let gathered: usize = self.gathered.values().map(|gathered| gathered.items.len()).sum();
-        format!("{} in progress, {gathered} transfers queued", self.progress.len())
+        let queued = self.lanes.queued();
+        format!("{} undecided, {} ends unacknowledged, {queued} items queued", self.running.len(), self.ends.len())
     }
 
-    /// Asserts its invariants. Takes constant time.
-    pub(super) fn check(&self) {
-        self.ends.check();
+    /// The number of a lane's bundles that await votes.
+    fn voting_in(&self, lane: Lane) -> usize {
+        self.running.values().filter(|running| running.lane == lane && !running.is_proposed).count()
     }
 }
 
-impl BundleVoting {
-    /// Makes a bundle of as many gathered transfers as fit.
-    fn new(
-        ballot: Ballot,
-        target: GroupId,
-        gathered: &mut VecDeque<QueuedTransfer>,
-        requests: &Requests,
-        cx: &mut Context<'_>,
-    ) -> BundleVoting {
-        cx.shared.last_number += 1;
-        let id = BundleId { home: cx.shared.me.group, target, ballot, number: cx.shared.last_number };
-        let mut by = BundleGrants::default();
-        let mut count = 0;
-        let mut until = None::<Time>;
-        let mut request = None;
-        for QueuedTransfer { item, .. } in gathered.iter().take(BUNDLE_LIMIT) {
-            // A request's transfers are consecutive, and share its user and its deadline.
-            if request.replace(item.request) != Some(item.request) {
-                let user_of = planted!(Bug::BundleHasOneUser => gathered[0].item, else *item);
-                if !by.set(count as u32, requests.grant(user_of)) {
-                    break;
-                }
-                let give_up = requests.deadline(*item);
-                until = Some(until.map_or(give_up, |until| until.min(give_up)));
-            }
-            count += 1;
+/// Beginning bundles.
+impl ServingCoordinator {
+    /// Takes over the ends of the previous leader. Probes find the targets that lack them.
+    pub(super) fn recover_bundles(&mut self, ends: Vec<BundleEnd>, cx: &mut Context<'_>) {
+        for end in ends.into_iter().filter(|_| !planted!(Bug::BundlesForgotten)) {
+            self.count_part(end.id.target, cx.now);
+            self.bundles.ends.insert(end.id, end);
         }
-        assert!(count > 0, "a bundle has transfers");
 
-        let mut body = Vec::with_capacity(8 + count * 64);
-        encode_array_len(&mut body, count);
-        for queued in gathered.range(..count) {
-            queued.transfer.encode(&mut body);
+        // The log does not say which targets hold undecided bundles of the predecessor, whose reservations block the
+        // clients' retries. Any message makes a target repeat its votes to the new leader, which then aborts them.
+        if cx.shared.limits.bundles > 0 && self.ballot.round > 1 {
+            let own = cx.shared.me.group;
+            let mut silent: Vec<GroupId> = cx.shared.map.owners.clone();
+            silent.sort_unstable();
+            silent.dedup();
+            silent.retain(|group| *group != own && !self.peers.owing().any(|probed| probed == *group));
+            for group in silent {
+                cx.send(group, None, TxnMessage::Probe(Probe { group: own, ..Probe::default() }));
+            }
         }
-        let items = gathered.drain(..count).map(|queued| (Some(queued.item), queued.transfer)).collect();
-        let bundle = Bundle { id, count: count as u32, body: Bytes::from(body), by };
-        BundleVoting { bundle, items, own: None, other: None, until }
+    }
+
+    /// Queues an action that [fits a bundle](fits_bundle).
+    pub(super) fn queue_for_bundle(&mut self, request: RequestItem, action: Action) {
+        self.bundles.lanes.push(Lane::Common, QueuedItem { request, action, was_refused: false }, &self.requests);
+    }
+
+    /// Begins as many bundles as the lanes have room for.
+    pub(super) fn begin_bundles(&mut self, cx: &mut Context<'_>) {
+        while let Some(lane) = self.next_open_lane(cx) {
+            let builder = self.fill(lane, cx);
+            if !builder.is_empty() {
+                self.send_bundle(builder, lane, cx);
+            }
+        }
+        while let Some(item) = self.bundles.lanes.pop_expired(&self.requests, cx.now) {
+            self.requests.finish(item.request, &late_result(&item.action, cx), cx.effects);
+        }
+    }
+
+    fn next_open_lane(&self, cx: &Context<'_>) -> Option<Lane> {
+        let mut lanes = self.bundles.lanes.ready(cx);
+        lanes.find(|lane| self.bundles.voting_in(*lane) < cx.shared.limits.bundles)
+    }
+
+    /// Takes the items for one bundle from a lane, and passes on those that belong elsewhere.
+    fn fill(&mut self, lane: Lane, cx: &mut Context<'_>) -> BundleBuilder {
+        let mut builder = BundleBuilder::default();
+        while let Some(item) = self.bundles.lanes.pop(lane, |item| builder.has_room(self.requests.grant(item.request)))
+        {
+            let deadline = self.requests.deadline(item.request);
+            if deadline <= cx.now {
+                self.requests.finish(item.request, &late_result(&item.action, cx), cx.effects);
+                continue;
+            }
+            // The plain protocol answers whatever is misrouted, and attaches a retry to the attempt in progress.
+            let txn = item.action.txn(&cx.shared.map);
+            let Some(groups) = sides_of(txn, &item.action, cx).filter(|_| !self.txns.contains_key(&txn)) else {
+                self.backlog.push_back((item.request, item.action));
+                continue;
+            };
+            match self.bundles.lanes.worst_of(&groups, cx) {
+                // It also limits what a lost group may tie up, and finds the outcome of a retry without any vote.
+                Some((Standing::Lost, _)) => self.backlog.push_back((item.request, item.action)),
+                Some((_, target)) if Lane::Late(target) != lane => {
+                    self.bundles.lanes.push(Lane::Late(target), item, &self.requests);
+                }
+                _ => {
+                    let by = self.requests.grant(item.request);
+                    builder.push(txn, item, &groups, by, deadline, cx.shared.me.group);
+                }
+            }
+        }
+        builder
+    }
+
+    fn send_bundle(&mut self, builder: BundleBuilder, lane: Lane, cx: &mut Context<'_>) {
+        cx.shared.last_number += 1;
+        let number = cx.shared.last_number;
+        let patience = match lane {
+            Lane::Common => self.bundles.lanes.tolerance(cx),
+            Lane::Late(target) => cx.shared.inquiry_wait(target, 1),
+        };
+        let running = builder.finish(cx.shared.me.group, self.ballot, number, lane, cx.now, patience);
+        for (target, part) in &running.parts {
+            self.count_part(*target, cx.now + cx.shared.probe_after);
+            cx.send(*target, None, TxnMessage::Bundle(part.bundle.clone()));
+        }
+        self.bundles.running.insert(number, running);
+    }
+
+    /// Counts a part that a target has not ended. It is probed at `due` unless it is heard until then.
+    fn count_part(&mut self, target: GroupId, due: Time) {
+        self.peers.add([target], due);
+        self.bundles.lanes.on_part_begun(target);
+    }
+
+    fn uncount_part(&mut self, target: GroupId) {
+        self.peers.remove([target]);
+        self.bundles.lanes.on_part_ended(target);
+    }
+}
+
+/// Counting votes.
+impl ServingCoordinator {
+    /// Handles the votes of a target. After the decision, they show that the target has not heard it.
+    pub(super) fn on_bundle_vote(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
+        let id = vote.id;
+        // A newer leader may be committing its bundle, so ignorance does not justify an abort.
+        if id.home != cx.shared.me.group || planted!(Bug::DeposedPresumes => false, else id.ballot > self.ballot) {
+            return;
+        }
+        let running = self.bundles.running.get_mut(&id.number).filter(|_| id.ballot == self.ballot);
+        let running = running.filter(|running| !(running.is_proposed && planted!(Bug::BundleAborted)));
+        if let Some(running) = running {
+            let is_open = !running.is_proposed || planted!(Bug::BundleDecidedTwice);
+            if is_open && running.add_vote(vote, cx) {
+                self.bundles.lanes.on_vote(id.target, cx.now.since(running.sent_at), cx);
+                if running.missing().next().is_none() {
+                    self.propose_bundle_decision(id.number, cx);
+                }
+            }
+            return;
+        }
+
+        // `row` labels the trace event with the matching row of the inquiry table in `recovery.rs`.
+        let (row, end) = match self.bundles.ends.get(&id) {
+            Some(end) => ("I3", end.clone()),
+            None if !vote.holds_any() => return,
+            None => (if id.ballot < self.ballot { "I4" } else { "I5" }, BundleEnd::abort(id)),
+        };
+        cx.effects.trace(Event::Inquiry, || format!("{row} {id}"));
+        cx.send(id.target, None, TxnMessage::BundleEnd(end));
+    }
+
+    /// Handles the bundles whose votes are overdue, or whose clients' deadlines have passed.
+    pub(super) fn on_bundle_timers(&mut self, cx: &mut Context<'_>) {
+        let is_due = |running: &RunningBundle| running.deadline().is_some_and(|due| due <= cx.now);
+        let due: Vec<u64> =
+            self.bundles.running.iter().filter(|(_, running)| is_due(running)).map(|(number, _)| *number).collect();
+        for number in due {
+            cx.effects.timer(Timer::CoordinatorDeadline);
+            if self.review_bundle(number, cx) && !planted!(Bug::BundleAwaitsAllVotes) {
+                self.propose_bundle_decision(number, cx);
+            }
+        }
+    }
+
+    /// Returns whether a bundle must be decided without the votes that it lacks.
+    fn review_bundle(&mut self, number: u64, cx: &mut Context<'_>) -> bool {
+        let running = self.bundles.running.get_mut(&number).expect("a due bundle is running");
+
+        // One short deadline must not abort the items of other clients at once, or it could do so again and again. So
+        // its client gets its response, and its item stays until the next check.
+        if running.until.is_some_and(|until| until <= cx.now) {
+            for item in &mut running.items {
+                if let Some(request) = item.request.take_if(|request| self.requests.deadline(*request) <= cx.now) {
+                    self.requests.finish(request, &late_result(&item.action, cx), cx.effects);
+                }
+            }
+            let waiting = running.items.iter().filter_map(|item| item.request);
+            running.until = waiting.map(|request| self.requests.deadline(request)).min();
+        }
+
+        let holds_up_others = running.give_up_at.take_if(|at| *at <= cx.now).is_some();
+        if running.check_at > cx.now && !holds_up_others {
+            return running.until.is_none();
+        }
+        let missing: Vec<GroupId> = running.missing().collect();
+        for target in &missing {
+            self.bundles.lanes.on_overdue(*target, cx.now.since(running.sent_at));
+        }
+        // The bundle makes room in the common lane.
+        let worst = self.bundles.lanes.worst_of(&missing, cx);
+        running.lane = worst.map_or(running.lane, |(_, target)| Lane::Late(target));
+        running.check_at = cx.now + cx.shared.inquire_after.max(Span(1));
+        holds_up_others
+            || running.items.iter().any(|item| item.request.is_none())
+            || worst.is_some_and(|(standing, _)| standing == Standing::Lost)
+    }
+
+    fn propose_bundle_decision(&mut self, number: u64, _cx: &mut Context<'_>) {
+        let running = self.bundles.running.get_mut(&number).expect("only a running bundle is decided");
+        assert!(!running.is_proposed || planted!(Bug::BundleDecidedTwice), "a bundle gets one decision");
+        running.is_proposed = true;
+        self.bundles.sequence += 1;
+        planted!(Bug::BundleEndTooEarly => super::planted::end_early(running, _cx), else {});
+        self.proposals.push(Command::BundleDecide(running.decision(self.bundles.sequence)));
+    }
+}
+
+/// Acting on decisions.
+impl ServingCoordinator {
+    /// Handles an applied decision: sends the ends, and answers the clients.
+    pub(super) fn on_bundle_decided(&mut self, decided: DecidedBundle, cx: &mut Context<'_>) {
+        let Some(items) = self.end_bundle(decided.ballot, decided.number, decided.ends, cx) else { return };
+        assert_eq!(items.len(), decided.verdicts.len(), "each item has a verdict");
+        for (SentItem { request, action, was_refused, .. }, verdict) in items.into_iter().zip(decided.verdicts) {
+            let Some(request) = request else { continue };
+            match verdict {
+                ItemVerdict::Answer { result, replayed, decision } => {
+                    let is_new_commit = result == TransferResult::Done(Outcome::Committed) && !replayed;
+                    let payment = action.transaction().filter(|_| is_new_commit && self.requests.has_replies(request));
+                    let replies = payment.map(|payment| merge_replies(payment, Vec::new()));
+                    let done = TransactionDone { result, replayed, replies, decision, waited_for: None };
+                    self.requests.finish(request, &done, cx.effects);
+                }
+                // Often only the bundle's own reservations were in the way, as when a payer sends more payments than it
+                // can afford. The next bundle follows the end, and settles those at a fraction of an attempt's cost.
+                ItemVerdict::Later if !was_refused && !planted!(Bug::LaterLeavesAtOnce) => {
+                    let item = QueuedItem { request, action, was_refused: true };
+                    self.bundles.lanes.push(Lane::Common, item, &self.requests);
+                }
+                // The bundle has taken the place of the first attempt.
+                ItemVerdict::Later => self.backlog.push_back((request.ordered(), action)),
+                ItemVerdict::InProgress => self.backlog.push_back((request, action)),
+                ItemVerdict::Unanswered => {
+                    self.requests.defer(request, cx.effects);
+                    self.bundles.lanes.push(Lane::Common, QueuedItem { request, action, was_refused }, &self.requests);
+                }
+            }
+        }
+    }
+
+    /// Handles a decision that had no effect. Its items continue as transactions of their own.
+    pub(super) fn on_bundle_void(&mut self, ballot: Ballot, number: u64, cx: &mut Context<'_>) {
+        let items = self.end_bundle(ballot, number, Vec::new(), cx).unwrap_or_default();
+        self.backlog.extend(items.into_iter().filter_map(|item| Some((item.request?, item.action))));
+    }
+
+    /// Sends each target of a running bundle its end, and returns the items. An abort is sent only once, and then
+    /// presumed: a target that misses it repeats its votes.
+    fn end_bundle(
+        &mut self,
+        ballot: Ballot,
+        number: u64,
+        ends: Vec<BundleEnd>,
+        cx: &mut Context<'_>,
+    ) -> Option<Vec<SentItem>> {
+        if ballot != self.ballot {
+            return None;
+        }
+        let running = self.bundles.running.remove(&number)?;
+        assert!(running.is_proposed, "only a proposed decision is applied");
+        self.bundles.ends.extend(ends.into_iter().map(|end| (end.id, end)));
+        for (target, part) in running.parts {
+            if let Some(end) = self.bundles.ends.get(&part.bundle.id) {
+                cx.send(target, None, TxnMessage::BundleEnd(end.clone()));
+                continue;
+            }
+            self.uncount_part(target);
+            if part.vote.is_none_or(|vote| vote.holds_any()) {
+                cx.send(target, None, TxnMessage::BundleEnd(BundleEnd::abort(part.bundle.id)));
+            }
+        }
+        Some(running.items)
+    }
+
+    /// Handles a target's acknowledgement of an end.
+    pub(super) fn on_bundle_ended(&mut self, id: BundleId, now: Time) {
+        if self.bundles.ends.remove(&id).is_some() {
+            self.uncount_part(id.target);
+            self.decisions.forget_bundle(id, now);
+        }
     }
 }

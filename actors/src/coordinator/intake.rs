@@ -1,6 +1,6 @@
 //! Decodes and admits clients' commands across groups.
 
-use drachma_protocol::ids::{Origin, TransferId, TxnId};
+use drachma_protocol::ids::{Origin, TransferId};
 use drachma_protocol::message::client::{DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, RefusalReason, Refused, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::memory::Pressure;
@@ -11,6 +11,7 @@ use drachma_protocol::share::Pool;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Decode, Reader, from_slice};
 
+use super::bundles::fits_bundle;
 use super::large::{MemoryOwner, has_memory};
 use super::requests::RequestItem;
 use super::serving::ServingCoordinator;
@@ -136,7 +137,7 @@ fn admit(
     if memory > 0 {
         serving.queues.large.add(MemoryOwner::Request(item), transaction.txn(&cx.shared.map), by, memory);
     }
-    serving.backlog.push_back((item, transaction.into()));
+    queue(serving, item, transaction.into(), cx);
 }
 
 fn admit_transfer(
@@ -149,15 +150,13 @@ fn admit_transfer(
     if !by.may_move(transfer.amount) {
         return serving.requests.finish(item, &TransferResult::Denied.into(), cx.effects);
     }
-    let txn = TxnId::from(&transfer);
-    let is_bundled = cx.shared.limits.bundles > 0 && !txn.first.is_name_home();
-    let is_known = serving.txns.contains_key(&txn) || serving.decisions.has(txn);
-    let home = cx.shared.owner_of(transfer.debit);
-    let target = cx.shared.owner_of(transfer.credit);
-    match target {
-        Some(target) if home == Some(cx.shared.me.group) && home != Some(target) && is_bundled && !is_known => {
-            serving.bundles.gather(target, item, transfer);
-        }
-        _ => serving.backlog.push_back((item, Action::from(transfer))),
+    queue(serving, item, transfer.into(), cx);
+}
+
+fn queue(serving: &mut ServingCoordinator, item: RequestItem, action: Action, cx: &Context<'_>) {
+    if cx.shared.limits.bundles > 0 && fits_bundle(&action) {
+        serving.queue_for_bundle(item, action);
+    } else {
+        serving.backlog.push_back((item, action));
     }
 }

@@ -8,14 +8,16 @@
 //! [`Serve`](crate::role::local::Serve); see the tables in [`recovery`].
 //!
 //! A request enters through [`intake`], and waits in [`requests`] for its results. [`serving`] begins its attempts,
-//! [`asking`] requests their votes, [`votes`] counts them, and [`decisions`] announces the verdicts. Plain transfers
-//! usually go in [`bundles`].
+//! [`asking`] requests their votes, [`votes`] counts them, and [`decisions`] announces the verdicts. Raw transfers
+//! and plain payments usually go in [`bundles`].
 
 mod asking;
+mod bundle_builder;
 mod bundles;
 mod decisions;
 mod expiry;
 mod intake;
+mod lanes;
 mod large;
 mod peers;
 #[cfg(any(feature = "planted", debug_assertions))]

@@ -2,9 +2,11 @@
 
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::bundle::BundleEnd;
 use drachma_protocol::message::command::{Command, Decide, Resolve, Verdict};
 use drachma_protocol::model::{Outcome, TransferResult};
 
+use super::bundle_builder::RunningBundle;
 use super::requests::Requests;
 use super::serving::{ServingCoordinator, Txns};
 use crate::role::Effects;
@@ -41,4 +43,15 @@ pub(super) fn awaits_others(serving: &ServingCoordinator, id: TxnId) -> bool {
     let Some(own) = serving.txns.get(&id).and_then(|txn| txn.current.as_ref()) else { return false };
     let mut all = serving.txns.values().filter_map(|txn| txn.current.as_ref());
     all.any(|other| other.deadline == own.deadline && !other.given_up && other.votes.contains(&None))
+}
+
+/// Tells the targets of a bundle to post all their yes votes, as if its decision were applied.
+pub(super) fn end_early(running: &RunningBundle, cx: &mut Context<'_>) {
+    for vote in running.parts.values().filter_map(|part| part.vote.as_ref()) {
+        let mut end = BundleEnd { id: vote.id, base: vote.at, commits: Vec::new() };
+        for position in (0..vote.count).filter(|position| vote.refusal(*position).is_none()) {
+            end.commit(position, vote.at);
+        }
+        cx.send(vote.id.target, None, TxnMessage::BundleEnd(end));
+    }
 }

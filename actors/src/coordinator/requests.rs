@@ -19,8 +19,14 @@ use crate::role::{Effects, ReplyQueue};
 pub(super) struct RequestItem {
     pub(super) request: u64,
     index: u32,
-    /// Whether a bundle has refused it because a copy was in progress.
-    pub(super) was_busy: bool,
+    /// Whether even its first attempt asks the groups in ascending order.
+    pub(super) is_ordered: bool,
+}
+
+impl RequestItem {
+    pub(super) fn ordered(self) -> RequestItem {
+        RequestItem { is_ordered: true, ..self }
+    }
 }
 
 /// The requests without a response.
@@ -131,7 +137,7 @@ impl Requests {
         };
         self.open.insert(self.last, open);
         let request = self.last;
-        (0..count as u32).map(move |index| RequestItem { request, index, was_busy: false })
+        (0..count as u32).map(move |index| RequestItem { request, index, is_ordered: false })
     }
 
     fn remove(&mut self, request: u64) -> Option<OpenRequest> {
@@ -151,6 +157,11 @@ impl Requests {
     /// The user of a transfer that has no result yet.
     pub(super) fn grant(&self, waiter: RequestItem) -> &Grant {
         &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
+    }
+
+    /// Whether the response to a transaction has the replies to its operations. That to a batch has none.
+    pub(super) fn has_replies(&self, waiter: RequestItem) -> bool {
+        self.open.get(&waiter.request).is_some_and(|open| open.response_mode == ResponseMode::Single)
     }
 
     /// Whether the request of a transfer still lacks a result.

@@ -16,9 +16,10 @@ use drachma_ledger::output::TxnOutput;
 use drachma_ledger::swap_replies;
 use drachma_protocol::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardGeneration, TransferId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::bundle::BundleEnded;
 use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{Command, Resolve, Verdict};
-use drachma_protocol::message::txn::{BundleEnded, Resolved, TxnMessage, VoteKind};
+use drachma_protocol::message::txn::{Resolved, TxnMessage, VoteKind};
 use drachma_protocol::model::{
     Action, EncodedAction, Grant, Outcome, REQUESTERS_LIMIT, Reason, Reply, Transfer, TransferResult,
 };
@@ -87,7 +88,7 @@ pub(super) struct Txn {
     pub(super) encoded: EncodedAction,
     // The grant of all its requests.
     pub(super) by: Grant,
-    // Whether its attempts ask the groups in ascending order, as those of every retry do.
+    // Whether its attempts ask the groups in ascending order, as those of every retry do. A bundle counts as a try.
     pub(super) is_ordered: bool,
     pub(super) participants: Participants,
     pub(super) waiters: Waiters,
@@ -184,7 +185,7 @@ impl ServingCoordinator {
         let encoded = EncodedAction::from(action.clone());
         // Without a request, it is the coordinator's own work.
         let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.grant(*waiter).clone());
-        let is_ordered = self.contended.remove(&id);
+        let is_ordered = self.contended.remove(&id) || waiters.first().is_some_and(|waiter| waiter.is_ordered);
         let txn = Txn { action, encoded, by, is_ordered, participants, waiters, tries: 0, due: None, current: None };
         assert!(
             self.txns.insert(id, Box::new(txn)).is_none(),
@@ -468,10 +469,10 @@ impl ServingRole for ServingCoordinator {
             decisions: Decisions::new(cx.shared.limits.seed),
             ..ServingCoordinator::default()
         };
-        serving.bundles.recover(&mut serve, &mut serving.peers, cx);
         for record in coordinated {
             serving.recover(record, serve.time, cx);
         }
+        serving.recover_bundles(serve.bundle_ends, cx);
         serving.peers.probe_all(cx.now);
         serving
     }
@@ -516,14 +517,8 @@ impl ServingRole for ServingCoordinator {
             }
             TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => self.defer(txn, cx),
             TxnOutput::Due(expire) => self.on_due(expire, cx),
-            TxnOutput::BundleVoted(vote) if vote.id.home == cx.shared.me.group => {
-                let alone = self.bundles.on_own_vote(vote, &mut self.requests, cx);
-                self.backlog.extend(alone);
-            }
-            TxnOutput::BundleEnded(end) if end.id.home == cx.shared.me.group => {
-                let alone = self.bundles.on_ended_here(end, cx);
-                self.backlog.extend(alone);
-            }
+            TxnOutput::BundleDecided(decided) => self.on_bundle_decided(decided, cx),
+            TxnOutput::BundleVoid { ballot, number } => self.on_bundle_void(ballot, number, cx),
             // These are for other roles.
             TxnOutput::Move(_)
             | TxnOutput::Voted { .. }
@@ -557,14 +552,11 @@ impl ServingRole for ServingCoordinator {
                 if self.bundles.has_gap_before(vote.id) {
                     self.peers.probe_by(vote.id.target, cx.now + cx.shared.probe_after);
                 }
-                let alone = self.bundles.on_vote(vote, self.ballot, &mut self.requests, cx);
-                self.backlog.extend(alone);
+                self.on_bundle_vote(vote, cx);
             }
             TxnMessage::BundleEnded(BundleEnded { id }) => {
                 self.peers.on_leader_message(id.target, from.node, cx);
-                if self.bundles.on_ended_there(id, &mut self.peers) {
-                    self.decisions.forget_bundle(id, cx.now);
-                }
+                self.on_bundle_ended(id, cx.now);
             }
             TxnMessage::Prepare(_)
             | TxnMessage::Resolve(_)
@@ -612,7 +604,7 @@ impl ServingRole for ServingCoordinator {
                 _ => break,
             }
         }
-        self.bundles.on_timer(&mut self.requests, cx);
+        self.on_bundle_timers(cx);
         if self.requests.next_review().is_some_and(|due| due <= cx.now) {
             let is_silent = self.peers.owing().any(|group| !cx.shared.leaders.responds(group, cx.now));
             self.requests.review(cx.now, cx.shared.inquire_after, is_silent, cx.effects);
@@ -634,14 +626,12 @@ impl ServingRole for ServingCoordinator {
         );
         self.begin_queued(cx);
 
-        let alone = self.bundles.begin(self.ballot, &mut self.requests, &mut self.peers, &mut self.proposals, cx);
-        self.backlog.extend(alone);
+        self.begin_bundles(cx);
         for _ in 0..MAX_PER_STEP {
             let Some((waiter, action)) = self.backlog.pop_front() else { break };
             self.start(waiter, action, cx);
         }
         self.decisions.propose_forgets(cx.now, &mut self.proposals, cx.effects);
-        self.bundles.propose_ends(&mut self.proposals, cx.now);
         planted!(
             Bug::AnsweredOnProposal =>
                 super::planted::answer_early(&self.proposals, &mut self.txns, &mut self.requests, cx.effects),
@@ -673,7 +663,6 @@ impl ServingRole for ServingCoordinator {
         assert!(self.timers.len() <= self.txns.len(), "every timer belongs to a transaction");
         self.requests.check();
         self.decisions.check();
-        self.bundles.check();
     }
 }
 

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use drachma_ledger::output::PreparedBundle;
 use drachma_protocol::ids::{BundleId, GroupId, NodeId};
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
-use drachma_protocol::message::txn::{BundleEnded, BundleVote, TxnMessage};
-use drachma_protocol::planted::planted;
+use drachma_protocol::message::bundle::{
+    BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleEnded, BundleRefusal, BundleVote,
+};
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::txn::TxnMessage;
 use drachma_protocol::time::Time;
 
+use super::bundle_ends::PendingBundleEnds;
 use super::{ACTIVE_COORDINATOR_FACTOR, APPLY_TIMEOUT_FACTOR, DOUBLINGS};
 use crate::role::Timer;
-use crate::two_phase_commit::bundle_ends::PendingBundleEnds;
 use crate::two_phase_commit::role::Context;
 
 /// The bundles of other groups that are in progress here.
@@ -66,10 +67,9 @@ impl BundleState {
 
 impl ParticipantBundles {
     /// Takes over the bundles of the previous leader.
-    pub(super) fn recover(&mut self, prepared: Vec<PreparedBundle>, cx: &Context<'_>) {
-        let entry =
-            |PreparedBundle { bundle, vote }| (bundle.id, BundleState::new(bundle.id.home, None, Some(vote), cx));
-        self.entries = prepared.into_iter().map(entry).collect();
+    pub(super) fn recover(&mut self, votes: Vec<BundleVote>, cx: &Context<'_>) {
+        let entry = |vote: BundleVote| (vote.id, BundleState::new(vote.id.home, None, Some(vote), cx));
+        self.entries = votes.into_iter().map(entry).collect();
     }
 
     /// Handles a bundle: proposes it once, and repeats the votes.
@@ -86,9 +86,11 @@ impl ParticipantBundles {
                 entry.send_vote(cx);
             }
         } else if self.unended(bundle.id.home) < BUNDLES_PER_TARGET && !cx.shared.reserve.pressure().is_full() {
-            // Further ones are dropped. The coordinator finds out when it probes.
             self.entries.insert(bundle.id, BundleState::new(from.group, Some(from.node), None, cx));
             proposals.push(Command::Bundle(bundle));
+        } else {
+            // A refusal is always safe, so it needs no log entry. Silence would hold up the bundle's other items.
+            cx.send(from.group, Some(from.node), TxnMessage::BundleVote(bundle.refuse(BundleRefusal::Full)));
         }
     }
 
@@ -138,9 +140,11 @@ impl ParticipantBundles {
     pub(super) fn on_voted(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
         let id = vote.id;
         let entry = self.entries.entry(id).or_insert_with(|| BundleState::new(id.home, None, None, cx));
+        let holds_any = vote.holds_any();
         entry.vote = Some(vote);
         entry.send_vote(cx);
-        if planted!(Bug::VotesForgotten => entry.vote.iter().any(|vote| !vote.refused.is_empty()), else false) {
+        // No end will come. If the votes are lost, the home sends the bundle again.
+        if !holds_any && !entry.ending {
             self.entries.remove(&id);
         }
     }
@@ -161,8 +165,6 @@ impl ParticipantBundles {
                 continue;
             };
             entry.set_leader(from.node);
-            // An end that lacks the transfers cannot be acknowledged once the bundle has ended here. Such an entry is
-            // left to time out. The next probe then reports it missing, and the home sends the end in full.
             if !entry.ending && entry.vote.is_some() {
                 entry.since = cx.now;
                 entry.send_vote(cx);

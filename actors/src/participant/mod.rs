@@ -11,6 +11,7 @@
 //! - A prepared attempt is never released on a timeout, because the coordinator may have committed it. The participant
 //!   keeps inquiring instead.
 
+mod bundle_ends;
 mod bundles;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
@@ -21,7 +22,8 @@ use drachma_ledger::collections::{DenseMap, dense_map};
 use drachma_ledger::output::{InDoubt, TxnOutput};
 use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
+use drachma_protocol::message::bundle::{Bundle, BundleEnd};
+use drachma_protocol::message::command::{Command, Prepare, Resolve};
 use drachma_protocol::message::step_batch::StepBatchReply;
 use drachma_protocol::message::txn::{
     Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
@@ -322,10 +324,10 @@ impl ServingRole for ServingParticipant {
     const IGNORED: Event = Event::ParticipantIgnored;
 
     fn begin(serve: Serve, cx: &mut Context<'_>) -> ServingParticipant {
-        let Serve { in_doubt, bundles, .. } = serve;
+        let Serve { in_doubt, bundle_votes, .. } = serve;
         let mut serving =
             ServingParticipant { attempts: dense_map(cx.shared.limits.seed), ..ServingParticipant::default() };
-        serving.bundles.recover(bundles, cx);
+        serving.bundles.recover(bundle_votes, cx);
         for record in in_doubt {
             serving.recover(record, cx);
         }
@@ -359,11 +361,12 @@ impl ServingRole for ServingParticipant {
                 let resolved = TxnMessage::Resolved(Resolved { txn, attempt, group: cx.shared.me.group });
                 cx.send(attempt.home, entry.and_then(|entry| entry.node), resolved);
             }
-            TxnOutput::BundleVoted(vote) if vote.id.home != cx.shared.me.group => self.bundles.on_voted(vote, cx),
-            TxnOutput::BundleEnded(end) if end.id.home != cx.shared.me.group => self.bundles.on_ended(end.id, cx),
+            TxnOutput::BundleVoted(vote) => self.bundles.on_voted(vote, cx),
+            TxnOutput::BundleEnded(id) => self.bundles.on_ended(id, cx),
             // These are for other roles.
-            TxnOutput::BundleVoted(_) | TxnOutput::BundleEnded(_) => {}
-            TxnOutput::Voted { .. }
+            TxnOutput::BundleDecided(_)
+            | TxnOutput::BundleVoid { .. }
+            | TxnOutput::Voted { .. }
             | TxnOutput::Queued { .. }
             | TxnOutput::Begun { .. }
             | TxnOutput::Void { .. }

@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 
 use drachma_ledger::Ledger;
 use drachma_ledger::output::{ApplyOutput, ClientOutput, TxnOutput};
-use drachma_protocol::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
+use drachma_protocol::ids::{Ballot, Epoch, ShardId, Slot};
 use drachma_protocol::log::lineage::Leadership;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::command::BundleEnd;
-use drachma_protocol::message::txn::BundleVote;
 use drachma_protocol::placement::catalog::CatalogResult;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime};
@@ -75,7 +73,7 @@ impl Announcer {
         self.closings =
             planted!(Bug::ClosingNotResumed => ledger.timeline().closing_dates().clone(), else BTreeMap::new());
         self.reset_report();
-        send_serve(ballot, cx.common.config.group, ledger, cx.effects);
+        send_serve(ballot, ledger, cx.effects);
         // The leader role adds the other disks when it has heard of them.
         cx.effects.send_local(RoleKind::Mover, LocalMessage::FreeSpace(cx.common.disk.available()));
     }
@@ -183,12 +181,9 @@ pub(super) fn route(executor: &mut Executor, cx: &mut Context<'_>) {
                 {
                     participant.push(event);
                 }
-                TxnOutput::BundleVoted(BundleVote { id, .. }) | TxnOutput::BundleEnded(BundleEnd { id, .. })
-                    if id.home != cx.common.config.group =>
-                {
-                    participant.push(event);
+                TxnOutput::Resolved { .. } | TxnOutput::BundleVoted(_) | TxnOutput::BundleEnded(_) => {
+                    participant.push(event)
                 }
-                TxnOutput::Resolved { .. } => participant.push(event),
                 TxnOutput::Move(_) => mover.push(event),
                 _ => coordinator.push(event),
             },
@@ -211,7 +206,7 @@ pub(super) fn route(executor: &mut Executor, cx: &mut Context<'_>) {
     }
 }
 
-fn send_serve(ballot: Ballot, group: GroupId, ledger: &Ledger, effects: &mut Effects) {
+fn send_serve(ballot: Ballot, ledger: &Ledger, effects: &mut Effects) {
     let serve = Serve {
         ballot,
         time: ledger.time(),
@@ -220,7 +215,7 @@ fn send_serve(ballot: Ballot, group: GroupId, ledger: &Ledger, effects: &mut Eff
         map: ledger.view().map().clone(),
         coordinated: Vec::new(),
         in_doubt: Vec::new(),
-        bundles: Vec::new(),
+        bundle_votes: Vec::new(),
         bundle_ends: Vec::new(),
         departures: Vec::new(),
     };
@@ -228,14 +223,13 @@ fn send_serve(ballot: Ballot, group: GroupId, ledger: &Ledger, effects: &mut Eff
 
     // Each role also gets the records that it must take over from the previous leader.
     let coordinated = ledger.view().coordinated();
-    let bundles = ledger.bundles().coordinated_by(group);
     let bundle_ends = ledger.bundles().ends();
-    let coordinated = Serve { coordinated, bundles, bundle_ends, ..serve.clone() };
+    let coordinated = Serve { coordinated, bundle_ends, ..serve.clone() };
     effects.send_local(RoleKind::Coordinator, LocalMessage::Serve(coordinated));
 
     let in_doubt = ledger.view().in_doubt();
-    let bundles = ledger.bundles().coordinated_elsewhere(group);
-    let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
+    let bundle_votes = ledger.bundles().votes();
+    let in_doubt = Serve { in_doubt, bundle_votes, ..serve.clone() };
     effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
 
     send_catalog(Vec::new(), ledger, effects);

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use drachma_ledger::UnfinishedClosing;
 use drachma_ledger::catalog::Catalog;
-use drachma_ledger::output::{ClientOutput, CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
+use drachma_ledger::output::{ClientOutput, CoordinatedTxn, InDoubt, TxnOutput};
 use drachma_protocol::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use drachma_protocol::log::lineage::Lineage;
 use drachma_protocol::log::record::RememberedAck;
+use drachma_protocol::message::bundle::{BundleEnd, BundleVote};
 use drachma_protocol::message::client::{RefusalReason, Refused};
-use drachma_protocol::message::command::{BundleEnd, Command};
+use drachma_protocol::message::command::Command;
 use drachma_protocol::message::cut::CutCall;
 use drachma_protocol::message::moves::{Departure, PieceRequest, PieceResponse};
 use drachma_protocol::message::paxos::Prepare;
@@ -150,9 +151,9 @@ pub struct Serve {
     pub coordinated: Vec<CoordinatedTxn>,
     /// For the participant: transactions in doubt here that other groups decide.
     pub in_doubt: Vec<InDoubt>,
-    /// Bundles that are prepared here: for the coordinator those of this group, for the participant those of others.
-    pub bundles: Vec<PreparedBundle>,
-    /// For the coordinator: bundles of this group that have ended here, and whose targets may not know it.
+    /// For the participant: this group's votes on the bundles that are open here.
+    pub bundle_votes: Vec<BundleVote>,
+    /// For the coordinator: the ends of this group's bundles that their targets may lack.
     pub bundle_ends: Vec<BundleEnd>,
     /// For the mover: the moves of which this group is the source.
     pub departures: Vec<Departure>,

@@ -37,10 +37,10 @@ impl Message {
             Message::Paxos(PaxosMessage::Promise(_)) => Some(FailpointStep::Promise),
             Message::Paxos(PaxosMessage::Accepted(_)) => Some(FailpointStep::Accepted),
             Message::Paxos(PaxosMessage::Heartbeat(_)) => Some(FailpointStep::Heartbeat),
-            Message::Txn(TxnMessage::Prepare(_)) => Some(FailpointStep::Prepare),
-            Message::Txn(TxnMessage::Vote(_)) => Some(FailpointStep::Vote),
-            Message::Txn(TxnMessage::Resolve(_)) => Some(FailpointStep::Resolve),
-            Message::Txn(TxnMessage::Resolved(_)) => Some(FailpointStep::Resolved),
+            Message::Txn(TxnMessage::Prepare(_) | TxnMessage::Bundle(_)) => Some(FailpointStep::Prepare),
+            Message::Txn(TxnMessage::Vote(_) | TxnMessage::BundleVote(_)) => Some(FailpointStep::Vote),
+            Message::Txn(TxnMessage::Resolve(_) | TxnMessage::BundleEnd(_)) => Some(FailpointStep::Resolve),
+            Message::Txn(TxnMessage::Resolved(_) | TxnMessage::BundleEnded(_)) => Some(FailpointStep::Resolved),
             // A batch counts as its first step.
             Message::Txn(TxnMessage::StepBatch(batch)) => match batch.clone().steps().next()? {
                 Command::Prepare(_) => Some(FailpointStep::Prepare),

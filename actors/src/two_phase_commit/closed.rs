@@ -7,11 +7,11 @@
 //! | message to the closed group | response |
 //! |---|---|
 //! | `Prepare` | the vote `Moved` |
-//! | `Bundle` | `Moved` for each transfer |
+//! | `Bundle` | `Moved` for each item |
 //! | `Resolve`, `BundleEnd`, a move's `End` | the acknowledgement |
 //! | `Probe` | everything is missing, so it is sent again, and gets its response |
 //! | `Inquire`, a yes `Vote` | abort |
-//! | `BundleVote` | the bundle is void |
+//! | `BundleVote` | the end that commits nothing |
 //! | `Offer`, `Piece` | none: the mover cancels a move to a closed group by itself, even a paused one |
 //! | anything else | none is expected |
 //!
@@ -21,18 +21,13 @@
 //! has no shard and no copy, holds nothing, and has no record. Afterwards it never gets any of these again. The table
 //! relies on nothing else:
 //!
-//! **As a participant** the group held each yes vote until it had applied the decision. So every commit that involves
-//! it is applied there, and may be acknowledged on its behalf. `Moved` can only abort an attempt, which gives no id an
-//! outcome.
+//! **As a participant**, or the target of a bundle, the group held each yes vote until it had applied the decision. So
+//! every commit that involves it is applied there, and may be acknowledged on its behalf. `Moved` can only abort an
+//! attempt or an item, which gives no id an outcome.
 //!
-//! **As the target of a bundle** it kept its votes until it had applied the decision, `BundleEnd`, which is only sent
-//! once the home has applied it, or the bundle is void. So if the group has ever voted on a bundle, the `Moved` votes
-//! made on its behalf come too late to change the decision. They can reach a deposed leader, whose clients then get
-//! `Moved`, which is not final.
-//!
-//! **As a home** it kept each commit, and each end of a bundle, until all participants had applied it. So whatever
-//! another group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes.
-//! This is presumed abort: an attempt of which its home has no record counts as aborted.
+//! **As a home** it kept each commit, also of a bundle, until all participants had applied it. So whatever another
+//! group still holds for it has not committed, and never will: a late `Prepare` or `Bundle` that got a yes. This is
+//! presumed abort: an attempt of which its home has no record counts as aborted.
 //!
 //! **As the target of a move** it kept a complete copy until it had applied the end. So a committed move has arrived,
 //! and an undecided one has no complete copy, and cannot commit. **As a source** it kept its record until the target
@@ -50,11 +45,10 @@ use std::collections::VecDeque;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::command::{Bundle, BundleEnd, Prepare, Resolve, Verdict};
+use drachma_protocol::message::bundle::{BundleEnd, BundleEnded, BundleRefusal, BundleVote};
+use drachma_protocol::message::command::{Prepare, Resolve, Verdict};
 use drachma_protocol::message::moves::MoveMessage;
-use drachma_protocol::message::txn::{
-    BundleEnded, BundleRefusal, BundleVote, Inquire, Probe, ProbeReply, Resolved, TxnMessage, Vote, VoteKind,
-};
+use drachma_protocol::message::txn::{Inquire, Probe, ProbeReply, Resolved, TxnMessage, Vote, VoteKind};
 use drachma_protocol::time::Moment;
 
 /// Maximum number of responses that a role handles in one step.
@@ -88,10 +82,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         TxnMessage::Prepare(Prepare { txn, attempt, .. }) => {
             TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, at, values })
         }
-        TxnMessage::Bundle(Bundle { id, count, .. }) => {
-            let refused = (0..count).map(|index| (index, BundleRefusal::Moved)).collect();
-            TxnMessage::BundleVote(BundleVote { id, at, refused })
-        }
+        TxnMessage::Bundle(bundle) => TxnMessage::BundleVote(bundle.refuse(BundleRefusal::Moved)),
         TxnMessage::Resolve(Resolve { txn, attempt, .. }) => TxnMessage::Resolved(Resolved { txn, attempt, group }),
         TxnMessage::BundleEnd(BundleEnd { id, .. }) => TxnMessage::BundleEnded(BundleEnded { id }),
         TxnMessage::Move(MoveMessage::End(end)) => TxnMessage::Move(MoveMessage::Ended((end.id, group))),
@@ -102,9 +93,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::Vote(Vote { txn, attempt, vote: VoteKind::Yes, .. }) => {
             TxnMessage::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, at, values })
         }
-        TxnMessage::BundleVote(BundleVote { id, .. }) => {
-            TxnMessage::BundleEnd(BundleEnd { id, ..BundleEnd::default() })
-        }
+        TxnMessage::BundleVote(BundleVote { id, .. }) => TxnMessage::BundleEnd(BundleEnd::abort(id)),
         // Steps for a closed group are not batched.
         TxnMessage::StepBatch(_)
         | TxnMessage::StepBatchReply(_)

@@ -15,8 +15,8 @@
 //! every decision is an entry of a replicated log, so only the loss of a majority of a group blocks.
 //!
 //! The transaction's *home* coordinates: the group that owns its name, or else its first account or key. For a
-//! transfer, that is the debit account. These are the steps of a single transaction; plain transfers usually share
-//! theirs, see [Bundles](#bundles).
+//! transfer, that is the debit account. These are the steps of a single transaction. Raw transfers and plain
+//! payments usually take a shorter way; see [Bundles](#bundles).
 //!
 //! 1. The coordinator proposes `Begin`, which contains the local prepare, to its own log, and at the same time sends
 //!    `Prepare` to the other groups. Both contain an *attempt*, and all participants, each with the shards that it
@@ -79,9 +79,9 @@
 //! serving leader has no record of, and has not begun itself, can never commit. `coordinator/recovery.rs` lists all
 //! cases in a table.
 //!
-//! **Exactly once.** The owner of a transaction's first account, and every other participant, keeps its id and outcome.
-//! A second request finds the outcome (`Known`), and a second `Prepare` is answered from it, on the credit side, too. A
-//! request that arrives while its transaction is in progress gets the same response.
+//! **Exactly once.** The owner of a transaction's first account, and every participant of its attempt, keeps its id and
+//! outcome. A second request finds the outcome (`Known`), and a second `Prepare` is answered from it, on the credit
+//! side, too. A request that arrives while its transaction is in progress gets the same response.
 //!
 //! **Values.** A transaction may read values, and write values that another group holds (a swap). Reads hold locks from
 //! prepare to resolve. The values travel in the votes; the decision contains all of them, and each resolve
@@ -104,28 +104,61 @@
 //!
 //! # Bundles
 //!
-//! Plain transfers are most transactions, and most of them need not wait for anything. Those from one group to another
-//! that arrive together are prepared and ended together, as one *bundle*: two commands in each log for up to thousands
-//! of them, and no records of their own (`coordinator/bundles.rs`). Whatever would have to wait for an account is
-//! refused, and continues as a transaction of its own, by the protocol above.
+//! Most transactions are raw transfers or *plain payments*: a name with transfers, and nothing else. And most of them
+//! need not wait for anything. Those of one home that arrive together share one two-phase commit as the *items* of a
+//! *bundle* (`coordinator/bundles.rs`). As in Spanner, the home skips its own prepare. As in OpenCBDC (Lovejoy et al.
+//! 2023), the other groups, its *targets*, only see the sides that they post.
 //!
-//! Their clients get responses after one round: when both groups have voted, before any decision is logged. That is
-//! safe because only the votes decide:
+//! 1. The coordinator assigns each side of each transfer to one group, and sends each target a `Bundle` with its sides.
+//!    The home logs nothing.
+//! 2. Each target logs it, and votes on each item without looking up its id. A yes reserves the item's net effects,
+//!    within the same bounds and behind the same waiters as a prepare. Nothing waits.
+//! 3. The coordinator proposes one `BundleDecide`, with the items, the assignment and the votes that have arrived. The
+//!    home runs each item like a transaction within the group, on its own sides, and commits it only if every target
+//!    has voted yes. Clients get their responses when that is applied.
+//! 4. `BundleEnd` tells each target which items commit, and at which moments. It posts those, and releases the others.
 //!
-//! - **Every leader computes the same end.** A bundle has no deadline and cannot be cancelled. Its votes are applied
-//!   state, which each group keeps until the end is applied there, so a new leader finds them unchanged.
-//! - **The home ends it first.** The end is sent to the target after it is applied at home, and kept there until the
-//!   target has acknowledged it. Otherwise a new leader might ask a target that has forgotten its votes.
-//! - **What the home does not know is void:** a bundle whose ballot is not that of the last leader that started has no
-//!   effect there.
-//! - **An id is in progress at its home** from the vote to the end. A second request for it waits for the same result.
+//! An item that would have to wait joins one more bundle, and then continues as an ordered attempt of the protocol
+//! above. That protocol also runs everything with conditions, keys, holds, or transfers with ids of their own.
 //!
-//! While a target is lost, the transfers that it has voted on stay in doubt, as in any two-phase commit. So a bundle
-//! begins only with a group that has been heard a moment ago.
+//! **One outcome.** Only the owner of an id writes its outcome, in the step that finds it free and not in progress.
+//! That is the rule for `Begin` and for transactions within the group, too. So of all items and attempts under an id,
+//! at most one commits, and a cancel that comes first is simply the outcome. A payment's transfers have no ids of their
+//! own, which only their debit accounts' groups could check.
+//!
+//! **Every side has one group.** `BundleDecide` contains the assignment, so a move cannot change it. The home checks
+//! that the id and its own sides are still there and not frozen, and posts them in the same step. A target's yes keeps
+//! its accounts in place until the end, and it posts only the sides that it has reserved.
+//!
+//! **A yes lasts until the decision.** A target only releases an item when an end arrives that does not commit it. Such
+//! an end comes from the applied decision, or is presumed by a leader that neither runs the bundle nor has an end for
+//! that target. In the second case the bundle has no commit left to post there, and will never get one:
+//!
+//! - An end with commits stays in the home's state until the target has applied it, and each leader takes it over.
+//! - A leader runs each of its bundles until the first output for its one decision.
+//! - The decision of an earlier leader is void after this leader's first entry. So is a copy of an applied decision,
+//!   because decisions are numbered as they are proposed.
+//! - A leader says nothing about the bundles of a later one.
+//!
+//! **Each side is posted once.** Applying an end closes the bundle, and raises the target's *mark* for that home to at
+//! least the bundle's ballot and number. No bundle at or below the mark is opened again, so a repeated end finds
+//! nothing to post, and is only acknowledged. A bundle that a later one has overtaken is refused for the same reason,
+//! which costs its items a retry.
+//!
+//! **Rejections are true.** A no means that the item was impossible at one moment during its request, however the
+//! transactions in doubt ended. It may be due to the item's own original, so the home looks for an outcome first.
+//!
+//! **Cuts.** Each item gets its own timestamp, above all votes, and a date that is not before any of its votes. An open
+//! bundle holds back its target's watermark, and the home takes fresh timestamps. So a cut has all of an item or none
+//! of it, and a finished statement gains no row. Reads of a target's accounts wait from the vote to the end.
+//!
+//! **It terminates.** The coordinator stops waiting for a target when that holds up other items, when it is lost, or
+//! when a client's deadline has passed. A full target refuses at once. Late targets get bundles of their own
+//! (`coordinator/lanes.rs`). Probes replace lost bundles and ends, and a target in doubt repeats its votes.
 //!
 //! # Step batches
 //!
-//! The steps of other transactions, such as payments with several legs, holds and names, travel in
+//! The steps of other transactions, such as holds and payments with conditions, travel in
 //! [batches](drachma_protocol::message::step_batch) if they need no values. The home logs one batch for all targets,
 //! each target gets only its own transactions, and one message has its yes votes. The commits follow in the next
 //! batches, which name each transaction.
@@ -147,7 +180,6 @@
 //! [`mover`]: crate::mover
 
 pub(crate) mod account_locations;
-pub(crate) mod bundle_ends;
 pub(crate) mod closed;
 pub(crate) mod leaders;
 pub(crate) mod outbox;
@@ -175,9 +207,9 @@ pub struct TxnConfig {
     pub seed: u64,
     /// How long a group that owes the coordinator a response may be silent before it is probed.
     pub probe_after: Span,
-    /// How long a transaction may be in doubt before the participant asks the coordinator's group. And how long the
-    /// coordinator keeps transfers for a silent group, before they continue without a bundle. Long round trips
-    /// are added to this, and to `ping_after`.
+    /// How long a transaction may be in doubt before the participant asks the coordinator's group. And how often the
+    /// coordinator checks whether the target of a bundle is lost. Long round trips are added
+    /// to this, and to `ping_after`.
     pub inquire_after: Span,
     /// How long a node of another group may leave messages unanswered before the path to it is tested, and a relay is
     /// sought. With `None`, messages always take the direct link.
@@ -189,14 +221,14 @@ pub struct TxnConfig {
     /// Coordinator: maximum number of transactions with one other group that are in progress, or decided but not
     /// acknowledged. Further ones wait if the group responds; otherwise they get `Retry` or `Unavailable`.
     pub peer_limit: usize,
-    /// Coordinator: maximum number of bundles with one other group that await their votes. With 0 there are none: every
-    /// transfer is a transaction of its own, and both roles send and propose every step alone.
+    /// Coordinator: maximum number of bundles that await their votes, and as many again for each late group. With 0
+    /// there are none: every transfer is a transaction of its own, and both roles send and propose every step alone.
     pub bundles: usize,
 }
 
 impl TxnConfig {
-    /// The defaults: probe after 50 ms, inquire after 300 ms, ping after 100 ms, 65,536 in progress, and with one group
-    /// 8,192 transactions and 4 bundles.
+    /// The defaults: probe after 50 ms, inquire after 300 ms, ping after 100 ms, 65,536 in progress, 8,192
+    /// transactions with one group, and 4 bundles.
     pub fn new(me: Address, routes: Routes, map: ShardMap, seed: u64) -> TxnConfig {
         TxnConfig {
             me,

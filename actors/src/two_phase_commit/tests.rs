@@ -7,9 +7,11 @@
 //! transaction `ID@DEBIT`, an attempt `BALLOT#NUMBER`.
 
 mod bundles;
+mod cluster;
 mod memory;
 mod parse;
 mod paths;
+mod payments;
 mod show;
 mod steps;
 mod users;
@@ -132,8 +134,8 @@ impl RoleFixture {
             }
             "record" => self.serve.coordinated.push(words.record()),
             "doubt" => self.serve.in_doubt.push(words.doubt()),
-            "open_bundle" => self.serve.bundles.push(words.prepared()),
-            "ended_bundle" => self.serve.bundle_ends.push(words.ended()),
+            "open_bundle" => self.serve.bundle_votes.push(words.bundle_vote()),
+            "ended_bundle" => self.serve.bundle_ends.push(words.bundle_end()),
             _ => {
                 let input = parse::input(self.me, command, &mut self.serve);
                 self.step(input, &mut lines);
@@ -191,9 +193,9 @@ scripts! {
     a_batch_that_does_not_fit_waits_for_places,
     a_begin_that_is_late_is_kept_until_its_fate_is_known,
     a_bundle_is_answered_after_one_round,
-    a_bundle_that_its_home_does_not_know_is_void,
+    a_bundle_that_its_home_does_not_know_is_aborted,
     a_bundle_that_its_target_skips_is_probed_for,
-    a_bundle_waits_for_a_sign_of_its_target,
+    a_missing_vote_holds_up_only_its_own_items,
     a_transfer_that_waits_delays_no_other_of_a_request_at_once,
     a_credit_account_that_nobody_owns_is_rejected_by_the_own_group,
     a_decided_record_of_one_group_is_forgotten_t5,
@@ -205,12 +207,11 @@ scripts! {
     a_group_is_probed_when_its_leader_or_the_connection_is_lost,
     a_late_prepare_is_judged_by_the_ledger,
     a_lost_acknowledgement_is_repeated_from_applied_state,
-    a_new_leader_ends_a_bundle_by_its_votes,
+    a_new_leader_repeats_the_stored_ends_and_aborts_the_rest,
     a_new_leader_of_a_home_gets_each_vote_once,
     a_new_leader_of_a_home_is_asked_at_once_t1,
     a_new_leader_is_asked_about_what_its_followers_were_asked_t1,
     an_inquiry_skips_dead_nodes_and_follows_one_hint_t1,
-    a_new_leaders_repeated_ends_leave_room_for_its_bundles,
     a_new_participant_answers_from_state,
     a_new_term_refuses_what_waited_and_numbers_on,
     a_no_of_a_participant_rejects,

@@ -165,8 +165,8 @@ impl Batch {
         self.internal.pop_front_if(|next| next.bytes <= space)
     }
 
-    /// Sets aside the large steps at the front, and the later steps of their transactions. A bundle with such a step is
-    /// taken apart.
+    /// Sets aside the large steps at the front, and the later steps of their transactions. A step batch with such a
+    /// step is taken apart.
     fn park(&mut self) {
         while let Some(InternalCommand { command, bytes }) = self.internal.front() {
             let is_behind = |step: &Command| step.transaction().is_some_and(|txn| self.parked_steps.contains_key(&txn));

@@ -337,8 +337,8 @@ mod tests {
     use drachma_protocol::ids::{Attempt, MoveId};
     use drachma_protocol::ids::{Epoch, ShardId};
     use drachma_protocol::message::address::{Address, RoleKind};
+    use drachma_protocol::message::bundle::{Bundle, BundleGrants};
     use drachma_protocol::message::client::{Call, CancelCall, DEADLINE_LIMIT};
-    use drachma_protocol::message::command::{Bundle, BundleGrants};
     use drachma_protocol::message::command::{ClientCommand, CommandKind};
     use drachma_protocol::message::command::{Decide, Resolve, Verdict};
     use drachma_protocol::message::memory::Pressure;

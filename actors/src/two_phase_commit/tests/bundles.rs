@@ -1,12 +1,13 @@
-//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `INDEX:REFUSAL` says what was refused.
+//! Bundles in scripts: `BALLOT#NUMBER` names one from g1 to g2, and `POSITION:REFUSAL` says what was refused.
 
-use bytes::Bytes;
-use drachma_ledger::output::PreparedBundle;
+use drachma_ledger::output::{DecidedBundle, ItemVerdict, TxnOutput};
 use drachma_protocol::ids::{BundleId, GroupId};
-use drachma_protocol::message::command::{Bundle, BundleEnd, Verdict};
-use drachma_protocol::message::txn::{BundleEnded, BundleRefusal, BundleRefusals, BundleVote, TxnMessage};
-use drachma_protocol::model::{Outcome, Transfer};
-use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_protocol::message::bundle::{
+    Bundle, BundleDecide, BundleEnd, BundleEnded, BundleItem, BundleRefusal, BundleVote,
+};
+use drachma_protocol::message::txn::TxnMessage;
+use drachma_protocol::model::{Action, Outcome, Transfer, TransferResult};
+use drachma_protocol::wire::codec::Encode;
 
 use super::parse::{Words, reason, round};
 
@@ -21,30 +22,50 @@ impl Words<'_> {
     fn bundle(&mut self) -> Bundle {
         let id = self.bundle_id();
         let transfers = self.transfers();
-        Bundle { id, count: transfers.len() as u32, body: to_vec(&transfers).into(), by: Default::default() }
+        let mut body = Vec::new();
+        for transfer in &transfers {
+            BundleItem::of(transfer.into(), &Action::from(*transfer), &[id.home, id.target], id.target)
+                .encode(&mut body);
+        }
+        Bundle { id, count: transfers.len() as u32, body: body.into(), by: Default::default() }
     }
 
-    fn refusals(&mut self) -> BundleRefusals {
-        let refusal = |word: &str| {
-            let (index, refusal) = word.split_once(':').filter(|_| !word.contains("->"))?;
-            Some((index.parse().ok()?, self::refusal(refusal)))
-        };
-        self.rest().filter_map(refusal).collect()
-    }
-
-    fn bundle_vote(&mut self) -> BundleVote {
-        BundleVote { id: self.bundle_id(), at: self.date().into(), refused: self.refusals() }
-    }
-
-    fn bundle_end(&mut self) -> BundleEnd {
+    /// `ID [count=N] POSITION:REFUSAL...`
+    pub(super) fn bundle_vote(&mut self) -> BundleVote {
         let id = self.bundle_id();
-        let verdict = |refusal| match refusal {
-            BundleRefusal::No(reason) => Verdict::Reject(reason.into()),
-            _ => Verdict::Abort,
+        let refusal = |word: &str| {
+            let (position, refusal) = word.split_once(':').filter(|_| !word.contains("->"))?;
+            Some((position.parse().ok()?, self::refusal(refusal)))
         };
-        let refused = self.refusals().into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();
-        let at = (!self.flag("void")).then(|| self.date().into());
-        BundleEnd { id, count: self.key("count").unwrap_or(1), at, refused, body: Bytes::new() }
+        let refused = self.rest().filter_map(refusal).collect();
+        BundleVote { id, count: self.key("count").unwrap_or(1), at: self.date().into(), refused }
+    }
+
+    /// `ID [abort]`: commits the first item, or none.
+    pub(super) fn bundle_end(&mut self) -> BundleEnd {
+        let id = self.bundle_id();
+        if self.flag("abort") { BundleEnd::abort(id) } else { self.committing(id, "0") }
+    }
+
+    /// The end that commits the items at these positions, which are separated by commas.
+    fn committing(&self, id: BundleId, positions: &str) -> BundleEnd {
+        let mut end = BundleEnd { id, base: self.date().into(), commits: Vec::new() };
+        for position in positions.split(',') {
+            end.commit(self.parse(position), end.base);
+        }
+        end
+    }
+
+    /// `ID VERDICT... [g2=POSITIONS] [g3=POSITIONS]`
+    fn decided_bundle(&mut self) -> DecidedBundle {
+        let id = self.bundle_id();
+        let verdicts = self.rest().filter(|word| !word.contains('=')).map(verdict).collect();
+        let end = |target: GroupId| {
+            let positions: String = self.key(&target.to_string())?;
+            Some(self.committing(BundleId { target, ..id }, &positions))
+        };
+        let ends = [GroupId(2), GroupId(3)].into_iter().filter_map(end).collect();
+        DecidedBundle { ballot: id.ballot, number: id.number, verdicts, ends }
     }
 
     /// `bundles ID...`: those that a group lacks.
@@ -55,33 +76,29 @@ impl Words<'_> {
         }
         bundles
     }
-
-    /// `open_bundle ID TRANSFER... INDEX:REFUSAL...`
-    pub(super) fn prepared(&mut self) -> PreparedBundle {
-        let bundle = self.bundle();
-        let vote = BundleVote { id: bundle.id, at: self.date().into(), refused: self.refusals() };
-        PreparedBundle { bundle, vote }
-    }
-
-    /// `ended_bundle ID TRANSFER...`
-    pub(super) fn ended(&mut self) -> BundleEnd {
-        let Bundle { id, count, body, .. } = self.bundle();
-        BundleEnd { id, count, at: Some(self.date().into()), refused: Vec::new(), body }
-    }
 }
 
 fn refusal(word: &str) -> BundleRefusal {
     match word {
-        "busy" => BundleRefusal::Busy,
         "later" => BundleRefusal::Later,
         "moved" => BundleRefusal::Moved,
-        "committed" => BundleRefusal::Known(Outcome::Committed),
-        word => BundleRefusal::No(reason(word)),
+        word => BundleRefusal::No(reason(word).into()),
     }
 }
 
-/// `bundle ID TRANSFER...`, `bundle_vote ID INDEX:REFUSAL...`,
-/// `bundle_end ID ... [count=N] [void]`, `bundle_ended ID`.
+fn verdict(word: &str) -> ItemVerdict {
+    let result = match word {
+        "later" => return ItemVerdict::Later,
+        "in_progress" => return ItemVerdict::InProgress,
+        "unanswered" => return ItemVerdict::Unanswered,
+        "moved" => TransferResult::Moved,
+        "committed" => TransferResult::Done(Outcome::Committed),
+        word => TransferResult::Done(Outcome::Rejected(reason(word))),
+    };
+    ItemVerdict::Answer { result, replayed: false, decision: None }
+}
+
+/// `bundle ID TRANSFER...`, `bundle_vote ID ...`, `bundle_end ID ...`, `bundle_ended ID`.
 pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     Some(match verb {
         "bundle" => TxnMessage::Bundle(words.bundle()),
@@ -92,37 +109,53 @@ pub(super) fn message(verb: &str, words: &mut Words<'_>) -> Option<TxnMessage> {
     })
 }
 
-/// `own_vote ID ...`, `own_end ID ...`: outputs of this group's log.
-pub(super) fn event(verb: &str, words: &mut Words<'_>) -> drachma_ledger::output::TxnOutput {
-    use drachma_ledger::output::TxnOutput;
+/// Outputs of this group's log: `own_vote ID ...` and `own_end ID` at a target, `bundle_decided ID ...` and
+/// `bundle_void ID` at the home.
+pub(super) fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     match verb {
         "own_vote" => TxnOutput::BundleVoted(words.bundle_vote()),
-        _ => TxnOutput::BundleEnded(words.bundle_end()),
+        "own_end" => TxnOutput::BundleEnded(words.bundle_id()),
+        "bundle_decided" => TxnOutput::BundleDecided(words.decided_bundle()),
+        _ => {
+            let BundleId { ballot, number, .. } = words.bundle_id();
+            TxnOutput::BundleVoid { ballot, number }
+        }
     }
 }
 
-fn list<T>(refused: &[(u32, T)], show: impl Fn(&T) -> String) -> String {
-    refused.iter().map(|(index, refusal)| format!(" {index}:{}", show(refusal))).collect()
+fn show_transfer(transfer: &Transfer) -> String {
+    format!(" {}:{}->{}:{}", transfer.id.0, transfer.debit, transfer.credit, transfer.amount)
+}
+
+fn show_refusals(vote: &BundleVote) -> String {
+    vote.refused.iter().map(|(position, refusal)| format!(" {position}:{refusal:?}")).collect()
 }
 
 pub(super) fn show_bundle(bundle: &Bundle) -> String {
-    let transfers: Vec<Transfer> = from_slice(&bundle.body).expect("a coordinator encodes transfers");
-    let show =
-        |transfer: &Transfer| format!(" {}:{}->{}:{}", transfer.id.0, transfer.debit, transfer.credit, transfer.amount);
-    format!("Bundle {}{}", bundle.id, transfers.iter().map(show).collect::<String>())
+    let items = bundle.items().expect("a coordinator encodes items");
+    let legs: String = items.iter().flat_map(|item| &item.legs).map(|leg| show_transfer(&leg.transfer)).collect();
+    format!("Bundle {}{legs}", bundle.id)
 }
 
 pub(super) fn show_vote(vote: &BundleVote) -> String {
+    format!("BundleVote {}{}{}", vote.id, show_refusals(vote), super::show::date(vote.at))
+}
+
+pub(super) fn show_decision(decide: &BundleDecide) -> String {
+    let items: String =
+        decide.actions().map(|action| action.transfers().map(show_transfer).collect::<String>()).collect();
+    let vote = |vote: &BundleVote| format!(" [{}{}]", vote.id.target, show_refusals(vote));
+    let votes: String = decide.votes.iter().map(vote).collect();
     format!(
-        "BundleVote {}{}{}",
-        vote.id,
-        list(&vote.refused, |refusal| format!("{refusal:?}")),
-        super::show::date(vote.at)
+        "BundleDecide {}#{} in place {}{items} with votes{votes}",
+        decide.ballot.round, decide.number, decide.sequence
     )
 }
 
 pub(super) fn show_end(end: &BundleEnd) -> String {
-    let date = end.at.map_or(" void".to_owned(), super::show::date);
-    let with = if end.body.is_empty() { "" } else { " with its transfers" };
-    format!("BundleEnd {}{}{date}{with}", end.id, list(&end.refused, |verdict| format!("{verdict:?}")))
+    if end.commits.is_empty() {
+        return format!("BundleEnd {} abort", end.id);
+    }
+    let positions: String = end.commits.iter().map(|commit| format!(" {}", commit.position)).collect();
+    format!("BundleEnd {} commits{positions}{}", end.id, super::show::date(end.base))
 }

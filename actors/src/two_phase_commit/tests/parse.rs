@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use crate::role::local::{Follow, LocalMessage, Serve};
 use crate::role::{Input, Message};
-use drachma_ledger::output::{CoordinatedTxn, InDoubt, PreparedBundle, TxnOutput};
+use drachma_ledger::output::{CoordinatedTxn, InDoubt, TxnOutput};
 use drachma_protocol::ids::{
     AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardGeneration, ShardId, TransferId, TxnId,
 };
 use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::bundle::{BundleEnd, BundleVote};
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::command::{BundleEnd, ClientCommand, CommandKind, Prepare, Resolve, Verdict};
+use drachma_protocol::message::command::{ClientCommand, CommandKind, Prepare, Resolve, Verdict};
 use drachma_protocol::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use drachma_protocol::model::{Action, Expire, Grant, Outcome, Reason, Transfer, TransferResult, UserRole};
 use drachma_protocol::placement::Participant;
@@ -36,7 +37,7 @@ const HOME: GroupId = GroupId(1);
 pub(super) struct Records {
     pub(super) coordinated: Vec<CoordinatedTxn>,
     pub(super) in_doubt: Vec<InDoubt>,
-    pub(super) bundles: Vec<PreparedBundle>,
+    pub(super) bundle_votes: Vec<BundleVote>,
     pub(super) bundle_ends: Vec<BundleEnd>,
 }
 
@@ -227,7 +228,9 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         verb @ ("begun" | "void" | "denied" | "known" | "voted" | "decided" | "due" | "resolved") => {
             local(me, LocalMessage::Events(vec![event(verb, &mut words)]))
         }
-        verb @ ("own_vote" | "own_end") => local(me, LocalMessage::Events(vec![bundles::event(verb, &mut words)])),
+        verb @ ("own_vote" | "own_end" | "bundle_decided" | "bundle_void") => {
+            local(me, LocalMessage::Events(vec![bundles::event(verb, &mut words)]))
+        }
         verb => message(me, verb, &mut words),
     }
 }
@@ -277,14 +280,14 @@ fn serving(verb: &str, words: &Words<'_>, records: &mut Records) -> LocalMessage
     if verb == "follow" {
         return LocalMessage::Follow(Follow { leader: words.key("leader"), no_quorum: words.flag("no_quorum") });
     }
-    let Records { coordinated, in_doubt, bundles, bundle_ends } = std::mem::take(records);
+    let Records { coordinated, in_doubt, bundle_votes, bundle_ends } = std::mem::take(records);
     LocalMessage::Serve(Serve {
         ballot: round(words.key("ballot").expect("serve ballot=N")),
         time: LogTime(words.key::<u64>("time").unwrap_or(0) * 1000),
         date: words.date(),
         coordinated,
         in_doubt,
-        bundles,
+        bundle_votes,
         bundle_ends,
         ..crate::testing::serve(map())
     })

@@ -101,6 +101,7 @@ fn command(command: &Command) -> String {
         Command::StepBatch(b) => {
             format!("StepBatch [{}]", b.clone().steps().map(|step| self::command(&step)).collect::<Vec<_>>().join("; "))
         }
+        Command::BundleDecide(d) => bundles::show_decision(d),
         Command::BundleEnd(e) => bundles::show_end(e),
         other => format!("{other:?}"),
     }

@@ -1,0 +1,129 @@
+//! Tests bundles of plain payments in a [`Cluster`].
+
+use drachma_protocol::message::bundle::{BUNDLES_PER_TARGET, BundleRefusal};
+use drachma_protocol::message::client::{Response, TransactionItem};
+use drachma_protocol::model::{Outcome, TransferResult, TxnName};
+
+use super::cluster::{Cluster, INSUFFICIENT_FUNDS, Leg, transaction};
+use super::*;
+
+const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
+
+/// A payment whose name is in g1.
+fn payment(number: u32, legs: &[Leg]) -> Transaction {
+    transaction(1, legs).named(format!("payment-{number}@~1").parse::<TxnName>().expect("a name"))
+}
+
+/// Takes the items of the responses so far, including late ones.
+fn take_items(cluster: &mut Cluster) -> Vec<TransactionItem> {
+    let items = |response| match response {
+        Response::Transactions(done) => done.items,
+        Response::Late(item) => vec![item],
+        other => panic!("{other:?}"),
+    };
+    let mut all: Vec<_> = cluster.responses.drain(..).flat_map(items).collect();
+    all.retain(|item| item.done.result != TransferResult::Waiting);
+    all
+}
+
+fn take_results(cluster: &mut Cluster) -> Vec<TransferResult> {
+    take_items(cluster).iter().map(|item| item.done.result).collect()
+}
+
+fn kinds(cluster: &Cluster, group: u16) -> Vec<&'static str> {
+    cluster.logged.iter().filter(|(of, _)| of.0 == group).map(|(_, command)| command.kind()).collect()
+}
+
+#[test]
+fn a_bundle_costs_its_home_one_command_and_each_target_two() {
+    let mut cluster = Cluster::new();
+    let split = [(2, 102, 1), (102, 202, 2), (103, 3, 1)];
+    cluster.submit(1, vec![payment(1, &[(1, 101, 1)]), payment(2, &split), payment(3, &[(104, 204, 11)])]);
+    cluster.run(20);
+    assert_eq!(take_results(&mut cluster), [COMMITTED, COMMITTED, INSUFFICIENT_FUNDS]);
+    assert_eq!(kinds(&cluster, 1), ["BundleDecide"]);
+    assert_eq!([2, 3].map(|group| kinds(&cluster, group)), [["Bundle", "BundleEnd"]; 2]);
+    assert_eq!(cluster.in_doubt(), [0; 3]);
+    cluster.run(200);
+    assert_eq!(kinds(&cluster, 1), ["BundleDecide", "Forget"]);
+}
+
+/// The target refuses the retry, because the original has taken the money.
+#[test]
+fn a_retry_gets_the_first_decision() {
+    let mut cluster = Cluster::new();
+    let [first, retry] = [(); 2].map(|()| {
+        cluster.submit(1, vec![payment(1, &[(101, 1, 10)])]);
+        cluster.run(20);
+        take_items(&mut cluster).remove(0).done
+    });
+    assert_eq!([first.result, retry.result], [COMMITTED; 2]);
+    assert_eq!([first.replayed, retry.replayed], [false, true]);
+    assert!(first.decision.is_some() && first.decision == retry.decision);
+}
+
+#[test]
+fn a_payer_that_sends_more_than_it_has_causes_no_attempts() {
+    let mut cluster = Cluster::new();
+    cluster.submit(1, (0..20).map(|number| payment(number, &[(101, 1, 1)])).collect());
+    cluster.run(30);
+    assert_eq!(take_results(&mut cluster), [[COMMITTED; 10], [INSUFFICIENT_FUNDS; 10]].concat());
+    assert_eq!(kinds(&cluster, 1), ["BundleDecide"; 2]);
+}
+
+#[test]
+fn a_lost_group_holds_up_only_its_own_payments() {
+    let mut cluster = Cluster::new();
+    cluster.unreachable = Some(GroupId(3));
+    cluster.submit(1, vec![payment(1, &[(1, 101, 1)]), payment(2, &[(102, 202, 10)])]);
+    cluster.run(100);
+    assert_eq!(take_results(&mut cluster), [COMMITTED]);
+
+    // Further payments for g3 fill no bundle of the others.
+    for number in 10..20 {
+        cluster.submit(1, vec![payment(number, &[(2, 203, 1)])]);
+        cluster.submit(1, vec![payment(100 + number, &[(3, 103, 1)])]);
+        cluster.run(10);
+        assert_eq!(take_results(&mut cluster), [COMMITTED]);
+    }
+    cluster.run(2500);
+    let late = take_results(&mut cluster);
+    assert_eq!(late.len(), 11);
+    assert!(late.iter().all(|result| !result.is_outcome()), "{late:?}");
+    assert_eq!(cluster.in_doubt(), [0; 3], "the deadline frees the money at g2");
+}
+
+fn serving_participant() -> Participant {
+    let mut role = Participant::new(config(PARTICIPANT));
+    step(&mut role, PARTICIPANT, Time(0), [input(PARTICIPANT, "serve ballot=8")]);
+    role
+}
+
+/// The effects of a message in the notation of the scripts, and of a turn.
+fn receive(role: &mut Participant, message: &str) -> Vec<Effect> {
+    step(role, PARTICIPANT, Time(0), [input(PARTICIPANT, message), Input::Turn])
+}
+
+#[test]
+fn a_full_target_refuses_a_bundle_at_once() {
+    let mut role = serving_participant();
+    for number in 0..BUNDLES_PER_TARGET {
+        receive(&mut role, &format!("bundle n1 5#{number} 1:1->101:5"));
+    }
+    let effects = receive(&mut role, "bundle n1 5#999 1:1->101:5");
+    let [Effect::Send { message: Message::Txn(TxnMessage::BundleVote(vote)), .. }] = &effects[..] else {
+        panic!("{effects:?}")
+    };
+    assert_eq!(vote.refused, [(0, BundleRefusal::Full)]);
+}
+
+/// A new leader repeats all ends that its log has not forgotten.
+#[test]
+fn repeated_ends_leave_room_for_new_bundles() {
+    let mut role = serving_participant();
+    for number in 0..BUNDLES_PER_TARGET {
+        receive(&mut role, &format!("bundle_end n2 5#{number}"));
+    }
+    let effects = receive(&mut role, "bundle n2 6#1 1:1->101:5");
+    assert!(matches!(proposed(&effects).last(), Some(Command::Bundle(_))), "{effects:?}");
+}
