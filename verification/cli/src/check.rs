@@ -59,11 +59,11 @@ pub(crate) struct CheckArgs {
     /// Number of client commands, at most 4; for `bundles`, transactions in the one request
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=4))]
     pub commands: Option<u8>,
-    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit` and
-    /// `move`)
+    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (`commit` and
+    /// `move`). For `bundles`: send plain payments instead of general transactions
     #[arg(long)]
     pub bundles: bool,
-    /// Propose the end of a bundle at once, instead of after a timeout in each group (only with `--bundles`)
+    /// Propose the end of a bundle at once, instead of after a timeout in each target (only with `--bundles`)
     #[arg(long, requires = "bundles")]
     pub end_at_once: bool,
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
@@ -170,8 +170,8 @@ fn options(name: ModelName, args: &CheckArgs) -> Result<Options, Failure> {
     if name != ModelName::Paxos && args.moves.is_some() {
         return Err(Failure::usage("`--moves` works only with the model `paxos`".to_owned()));
     }
-    if !matches!(name, ModelName::Commit | ModelName::Move) && args.bundles {
-        return Err(Failure::usage("`--bundles` works only with the models `commit` and `move`".to_owned()));
+    if !matches!(name, ModelName::Commit | ModelName::Bundles | ModelName::Move) && args.bundles {
+        return Err(Failure::usage("`--bundles` works only with the models `commit`, `bundles` and `move`".to_owned()));
     }
     if name != ModelName::Move && (args.orders.is_some() || args.across) {
         return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));

@@ -88,7 +88,7 @@ fn serve() -> Serve {
         map: shard_map(),
         coordinated: Vec::new(),
         in_doubt: Vec::new(),
-        bundles: Vec::new(),
+        bundle_votes: Vec::new(),
         bundle_ends: Vec::new(),
         departures: Vec::new(),
         format_version: FORMAT,

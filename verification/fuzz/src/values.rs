@@ -8,11 +8,14 @@ use drachma_protocol::ids::{
     AccountId, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, ShardGeneration, ShardId,
     Slot, TransferId, TxnId,
 };
+use drachma_protocol::message::bundle::{
+    Bundle, BundleCommit, BundleDecide, BundleEnd, BundleEnded, BundleGrants, BundleItem, BundleRefusal, BundleVote,
+};
 use drachma_protocol::message::changes::{ChangesCall, KeysRequest, RecordsRequest, RowsRequest};
 use drachma_protocol::message::client::{Call, CancelCall, LeaderCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent,
-    FORMAT, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
+    Begin, Cancel, ClientCommand, Command, CommandKind, Decide, Entry, EntryContent, FORMAT, Forget, LeaderStart,
+    Prepare, ReadCommand, Resolve, Verdict,
 };
 use drachma_protocol::message::cut::{CheckRequest, CompletenessRequest, CutCall, CutRequest, TrialBalanceRequest};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
@@ -23,12 +26,10 @@ use drachma_protocol::message::report::{
     BeyondPass, PostingsPass, ReportCall, ReportPageRequest, ReportPass, SortedPass,
 };
 use drachma_protocol::message::step_batch::{StepBatch, StepBatchReply, batch_steps};
-use drachma_protocol::message::txn::{
-    BundleEnded, BundleRefusal, BundleVote, Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind,
-};
+use drachma_protocol::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use drachma_protocol::model::{
-    AccountSelector, Action, ChangeFilter, Flags, Grant, GroupBy, Grouping, ListCursor, NewAccount, PeriodFence,
-    Reason, RecordFilter, Tag, Transfer, UserRole,
+    AccountSelector, Action, ChangeFilter, Flags, Grant, GroupBy, Grouping, ListCursor, NewAccount, Operation,
+    PeriodFence, Reason, RecordFilter, Tag, Transaction, Transfer, TxnName, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -450,8 +451,8 @@ impl FuzzInput<'_> {
             }
             9 => TxnMessage::Bundle(self.bundle()),
             10 => {
-                let refused = if self.once_in(2) { vec![(0, BundleRefusal::Later)] } else { Vec::new() };
-                TxnMessage::BundleVote(BundleVote { id: self.bundle_id(), at: self.moment(), refused })
+                let id = self.bundle_id();
+                TxnMessage::BundleVote(self.bundle_vote(id))
             }
             11 => TxnMessage::BundleEnd(self.bundle_end()),
             14 | 15 => self.move_message(),
@@ -495,14 +496,67 @@ impl FuzzInput<'_> {
         BundleId { home, target, ballot: self.ballot(), number: u64::from(self.below(4)) }
     }
 
+    /// A raw transfer or a plain payment; sometimes an action that must not be in a bundle.
+    fn bundled_action(&mut self) -> Action {
+        if self.once_in(8)
+            && let Some(action) = self.prepare().action.decode()
+        {
+            return action;
+        }
+        if self.once_in(2) {
+            return self.transfer().into();
+        }
+        let name: TxnName = format!("payment-{}@~{}", self.below(4), 1 + self.below(13)).parse().expect("a valid name");
+        let legs = (0..=self.below(3)).map(|_| Operation::Transfer(Transfer { id: TransferId(0), ..self.transfer() }));
+        Transaction::new(name.id(), Vec::new(), legs.collect()).named(name).into()
+    }
+
+    /// The group of each side of an action: usually this group for its accounts, and `other` for the rest.
+    fn side_groups(&mut self, action: &Action, other: GroupId) -> Vec<GroupId> {
+        let map = shard_map();
+        let accounts = action.transfers().flat_map(|transfer| [transfer.debit, transfer.credit]);
+        let is_own = |account| map.owner_of(account) == Some(OWN_GROUP);
+        accounts.map(|account| if is_own(account) != self.once_in(16) { OWN_GROUP } else { other }).collect()
+    }
+
     fn bundle(&mut self) -> Bundle {
-        let transfers: Vec<Transfer> = (0..self.below(4)).map(|_| self.transfer()).collect();
-        let count = if self.once_in(8) { u32::from(self.byte()) } else { transfers.len() as u32 };
-        let mut body = to_vec(&transfers);
+        let id = self.bundle_id();
+        let items = self.below(4);
+        let mut body = Vec::new();
+        for _ in 0..items {
+            let action = self.bundled_action();
+            let groups = self.side_groups(&action, id.home);
+            BundleItem::of(action.txn(&shard_map()), &action, &groups, id.target).encode(&mut body);
+        }
         if self.once_in(8) {
             body.pop();
         }
-        Bundle { id: self.bundle_id(), count, body: body.into(), by: self.bundle_grants() }
+        let count = if self.once_in(8) { self.byte() } else { items };
+        Bundle { id, count: count.into(), body: body.into(), by: self.bundle_grants() }
+    }
+
+    fn bundle_vote(&mut self, id: BundleId) -> BundleVote {
+        let refusals = [BundleRefusal::Later, BundleRefusal::Moved, BundleRefusal::No(Reason::ExceedsCredits.into())];
+        let refused = (0..self.below(3)).map(|_| (u32::from(self.below(4)), self.pick(&refusals))).collect();
+        BundleVote { id, count: self.below(5).into(), at: self.moment(), refused }
+    }
+
+    fn bundle_decide(&mut self, leader: Ballot) -> BundleDecide {
+        let ballot = if self.once_in(8) { self.ballot() } else { leader };
+        let id = BundleId { home: OWN_GROUP, ballot, ..self.bundle_id() };
+        let mut groups = Vec::new();
+        let mut body = Vec::new();
+        for _ in 0..self.below(4) {
+            let action = self.bundled_action();
+            groups.extend(self.side_groups(&action, id.target));
+            action.encode(&mut body);
+        }
+        if self.once_in(8) {
+            body.pop();
+        }
+        let votes = (0..self.below(3)).map(|_| self.bundle_vote(id)).collect();
+        let sequence = self.byte().into();
+        BundleDecide { ballot, number: id.number, sequence, groups, votes, by: self.bundle_grants(), body: body.into() }
     }
 
     /// New prepares like `attempt`, and commits of these and of `known` attempts. Sometimes damaged, or for another
@@ -539,11 +593,12 @@ impl FuzzInput<'_> {
     }
 
     fn bundle_end(&mut self) -> BundleEnd {
-        let Bundle { id, count, body, .. } = self.bundle();
-        let at = self.once_in(4).then(|| self.moment());
-        let refused = (0..self.below(3)).map(|_| (u32::from(self.below(4)), self.verdict())).collect();
-        let body = if self.once_in(2) { body } else { Default::default() };
-        BundleEnd { id, count, at, refused, body }
+        let mut commits = Vec::new();
+        for _ in 0..self.below(3) {
+            let position = self.below(4).into();
+            commits.push(BundleCommit { position, date_offset: self.span(), timestamp_offset: self.number() });
+        }
+        BundleEnd { id: self.bundle_id(), base: self.moment(), commits }
     }
 
     /// A command that a leader of this group may write to the log.
@@ -592,6 +647,7 @@ impl FuzzInput<'_> {
                 Command::StepBatch(self.step_batch(attempt, &[]))
             }
             11 => Command::Bundle(self.bundle()),
+            12 if self.once_in(2) => Command::BundleDecide(self.bundle_decide(leader)),
             12 => Command::BundleEnd(self.bundle_end()),
             13 if self.once_in(8) => Command::Advance(self.moment().timestamp),
             13 if self.once_in(8) => Command::Fence(self.fence()),

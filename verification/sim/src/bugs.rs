@@ -192,14 +192,26 @@ bugs! {
     NeverRelayed = "never-relayed", Liveness: "Messages between two leaders only take the link between them.";
     AbortIsFinal = "abort-is-final", Safety: "The end of an attempt is answered as the end of its id.";
     UnknownBundleEnded = "unknown-bundle-ended", Safety:
-        "A target acknowledges the end of a bundle that it does not know.";
+        "A target acknowledges a commit in a bundle that it does not know.";
     BundleEndTooEarly = "bundle-end-too-early", Safety:
         "The target is told the end of a bundle before that is applied at home.";
-    BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id.";
-    LateBundlePrepared = "late-bundle-prepared", Liveness:
-        "A home prepares a bundle that a lagging coordinator has proposed for an earlier leadership.";
-    BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
-    BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes.";
+    BundleIgnoresAttempt = "bundle-ignores-attempt", Safety: "A bundle decides an id that an attempt is deciding.";
+    LateBundleDecided = "late-bundle-decided", Safety:
+        "A home applies the decision on a bundle that a lagging coordinator has proposed for an earlier leadership.";
+    BundleDecidedTwice = "bundle-decided-twice", Safety: "A late vote on a bundle causes a second decision.";
+    BundlesForgotten = "bundles-forgotten", Safety: "A new leader does not take over the ends of decided bundles.";
+    BundleAborted = "bundle-aborted", Safety:
+        "A coordinator presumes the abort of a bundle whose decision is proposed.";
+    BundleAwaitsAllVotes = "bundle-awaits-all-votes", Liveness:
+        "No bundle is decided without all votes, so a lost group keeps the others in doubt.";
+    BundleDatedAtHome = "bundle-dated-at-home", Safety: "The date of a bundled commit ignores the dates of its votes.";
+    BundlesUnbounded = "bundles-unbounded", Safety: "A target holds any number of one home's items in doubt.";
+    LaterLeavesAtOnce = "later-leaves-at-once", Liveness:
+        "An item that only its own bundle was in the way of becomes an attempt, instead of taking the next bundle.";
+    MovedSideSkipped = "moved-side-skipped", Safety:
+        "A home commits an item of a bundle without those of its own sides that have moved away.";
+    OwnIdIsPlain = "own-id-is-plain", Safety: "A transfer with an id of its own is posted without looking that id up.";
+    PlainNeverWaits = "plain-never-waits", Safety: "A plain payment ignores what is in doubt on its accounts.";
     BatchedVotesAllYes = "batched-votes-all-yes", Safety:
         "A participant lists a refusal among the yes votes of a step batch.";
     BatchedVotesAtFirst = "batched-votes-at-first", Safety:
@@ -210,10 +222,7 @@ bugs! {
         "No transaction is decided until all that began with it have their votes, so a lost group keeps others in doubt.";
     StepBatchHasOneUser = "step-batch-has-one-user", Safety:
         "All transactions of a step batch get the grant of its first one.";
-    VotesForgotten = "votes-forgotten", Safety:
-        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy.";
-    VotedAfterEnd = "voted-after-end", Safety:
-        "A target checks the transfers of a bundle again, although it may have ended that bundle.";
+    VotedAfterEnd = "voted-after-end", Safety: "A target reserves a late copy of a bundle that it has ended.";
     OutcomeLeavesHeld = "outcome-leaves-held", Safety:
         "The outcome of a transfer in a bundle does not end an attempt that is held under its id.";
     // The ledger.
@@ -493,7 +502,10 @@ bugs! {
     // Recovery from a lost majority.
     RecoverPresumesAbort = "recover-presumes-abort", Safety:
         "A recovery aborts what is still in doubt somewhere, although a group has committed it.";
-    RecoverAbortsBundles = "recover-aborts-bundles", Safety: "A recovery aborts the bundles that have both votes.";
+    RecoverIgnoresOpenItems = "recover-ignores-open-items", Safety:
+        "A recovery does not complete a payment whose sides a healthy group still holds in a bundle.";
+    RecoverAsksOnlyRows = "recover-asks-only-rows", Safety:
+        "A recovery does not compare the home of a name with the groups of its postings, and so trusts an old copy.";
     RecoverIgnoresRecords = "recover-ignores-records", Safety:
         "A recovery completes transactions only from their postings, not from the records of names.";
     RecoverKeepsHalf = "recover-keeps-half", Safety:

@@ -451,8 +451,13 @@ pub const UNREACHABLE: &[(CoverageKind, &str, &str)] = &[
         "resolve-11",
         "a commit needs this group's yes to that attempt, which no other attempt replaces (row prepare-10)",
     ),
-    (CoverageKind::Row, "bundle-4", "a coordinator proposes each bundle once, and its leader once"),
-    (CoverageKind::Row, "bundle-end-5", "an end follows from the votes of both groups, which never change"),
+    (CoverageKind::Row, "bundle-4", "a participant refuses such a bundle before it reaches the log"),
+    (CoverageKind::Row, "bundle-end-3", "a commit needs this group's yes, which it keeps until the end"),
+    (
+        CoverageKind::Row,
+        "bundle-end-4",
+        "a commit needs this group's yes, and the votes of an open bundle never change",
+    ),
     (
         CoverageKind::Event,
         "committed_without_record",

@@ -23,13 +23,14 @@
 //! | [`script`] | fault scripts, for a simulated or a real cluster |
 //! | [`history`], [`checkers`] | what clients saw, and what must hold |
 //! | [`recorded`] | histories of real clients, read from a file |
-//! | `planted` | hunts for known bugs, in a build that has them |
+//! | `planted`, `bundle_trials` | hunts for known bugs, in a build that has them |
 //! | [`coverage`] | counts of everything that can happen |
 //! | [`trace`], [`trace_event`], `trace_rows` | each run's hash; a failure's events, as lines or for a viewer |
 
 pub mod backup;
 mod bootstrap;
 pub mod bugs;
+mod bundle_trials;
 pub mod checkers;
 pub mod client;
 pub mod clock;

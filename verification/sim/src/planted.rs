@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use crate::bugs::{Bug, BugImpact};
 use drachma_protocol::planted::plant;
 
+use crate::bundle_trials;
 use crate::checkers::{Violation, ViolationClass, plans};
 use crate::disk::trials;
 use crate::model::{self, ModelName, Options};
@@ -70,12 +71,22 @@ impl Drop for PlantedBugGuard {
 fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
     let usual = Options::of(ModelName::Commit);
     let bundles = Options { bundles: true, end_at_once: true, depth: Some(17), threads: 1, ..usual.clone() };
+    let payments =
+        Options { bundles: true, end_at_once: true, cancels: 0, lost: false, ..Options::of(ModelName::Bundles) };
     let members = Options::of(ModelName::Members);
     Some(match bug {
         Bug::DeposedPresumes => (ModelName::Commit, usual),
-        Bug::OutcomeLeavesHeld => (ModelName::Commit, bundles),
-        Bug::VotesForgotten => (ModelName::Commit, Options { late_account: true, timers: 0, ..bundles }),
-        Bug::VotedAfterEnd => (ModelName::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles }),
+        Bug::OutcomeLeavesHeld | Bug::BundleDecidedTwice | Bug::BundlesForgotten | Bug::BundleEndTooEarly => {
+            (ModelName::Commit, bundles)
+        }
+        Bug::VotedAfterEnd | Bug::BundleAborted => {
+            (ModelName::Commit, Options { duplicates: 1, elections: 0, timers: 0, ..bundles })
+        }
+        Bug::BundleAwaitsAllVotes => (ModelName::Bundles, Options { commands: 1, lost: true, ..payments }),
+        Bug::LaterLeavesAtOnce => (ModelName::Bundles, Options { commands: 4, ..payments }),
+        Bug::BundleDatedAtHome => {
+            (ModelName::Bundles, Options { invariants: vec!["decisions-follow-votes".to_owned()], ..payments })
+        }
         // It only matters if the home is faulty.
         Bug::UnknownBundleEnded => {
             (ModelName::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
@@ -94,10 +105,10 @@ fn modelled(bug: Bug) -> Option<(ModelName, Options)> {
     })
 }
 
-/// Some bugs need damage beyond what seeds draw, or a client that knows the log's layout. A scripted
-/// trial finds them.
+/// Some bugs need damage beyond what seeds draw, a client that knows the log's layout, or a rare race between a bundle
+/// and another change. A scripted trial finds them.
 fn scripted(bug: Bug) -> Option<fn()> {
-    trials::of(bug).filter(|_| damage_for(bug).is_none())
+    trials::of(bug).filter(|_| damage_for(bug).is_none()).or_else(|| bundle_trials::of(bug))
 }
 
 /// Plants a bug and runs a trial, which passes without it.
@@ -285,8 +296,6 @@ fn focus_for(bug: Bug) -> Option<String> {
         }
         Bug::WaitsInAnyGroup | Bug::BlockedRetriedAtOnce => format!("{ACROSS},groups=3,keys=100"),
         Bug::FloorsNotKept | Bug::ConditionIgnoresDoubt => format!("{ACROSS},groups=2,loss=50,pending=100"),
-        // A coordinator must stall until its node leads again, and no later leader may find the bundle.
-        Bug::LateBundlePrepared => format!("{ACROSS},groups=2,replicas=3,stalls=20000,moves=200000,safety=3s"),
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
         Bug::QueueUnbounded => format!("{QUIET},{CROWD},queue=2,batch=1,loss=50,keys=100,safety=2s"),
         // A refund of a committed name must come from one of the few users who cannot see it, or may not pay freely.
@@ -368,7 +377,10 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
             "stream=10000,account-moves=50,shard-moves=200000"
         }
-        Bug::RecoverPresumesAbort | Bug::RecoverAbortsBundles | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
+        Bug::RecoverPresumesAbort
+        | Bug::RecoverIgnoresOpenItems
+        | Bug::RecoverAsksOnlyRows
+        | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
         // Without moves, the stopped replica is the only witness of its rows.
         Bug::RecoverSkipsEntry => "disasters=40,shard-moves=0,policies=0,members=0",
         // A backup shows that the tail of a deposed leader was not chosen.

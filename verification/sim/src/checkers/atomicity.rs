@@ -7,7 +7,8 @@
 //!   without consequences.)
 //! - A commit is decided only when every participant has logged its prepare. It is posted by every group that logs it,
 //!   and is forgotten only when every participant has logged it.
-//! - All logs end a bundle in the same way.
+//! - The first end of a bundle that a target logs is its true one, and the home forgets it only after that.
+//!   (Afterwards an abort may be presumed here, too.)
 //!
 //! At the end of the run, a transfer between groups is in both or in neither, and in a majority of every group no
 //! transaction is in doubt, waiting, or still coordinated.
@@ -16,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_ledger::collections::table::Table;
 use drachma_protocol::ids::{Attempt, BundleId, GroupId, Slot, TxnId};
+use drachma_protocol::message::bundle::BundleEnd;
 use drachma_protocol::message::command::{Command, Decide, Resolve, Verdict as Ending};
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::{Action, PostedTransfer, Sides};
 use drachma_protocol::placement::Participants;
-use drachma_protocol::time::Moment;
 use drachma_workload::spec::WorkloadSpec;
 
 use super::pending::is_pending_account;
@@ -37,8 +38,8 @@ pub struct Atomicity {
     // For each group, the transactions that participants must have posted by now, with the position of the entry that
     // says so.
     owed: BTreeMap<GroupId, BTreeMap<TxnId, Slot>>,
-    // How each bundle ends, according to the first log that says so.
-    bundles: BTreeMap<BundleId, BundleOutcome>,
+    // The first end of each bundle in the log of its target.
+    bundles: BTreeMap<BundleId, BundleEnd>,
     // The transactions that participants have posted.
     posted_by_participants: Table<(GroupId, TxnId), ()>,
 }
@@ -56,9 +57,6 @@ impl Default for Atomicity {
         }
     }
 }
-
-/// The end of a bundle: its commit moment, and the index and verdict of each transfer that does not commit.
-type BundleOutcome = (Option<Moment>, Vec<(u32, Ending)>);
 
 /// What the logs contain about one attempt.
 #[derive(Default)]
@@ -114,11 +112,13 @@ impl Atomicity {
                 for (txn, attempt) in &forget.ended {
                     self.forget(group, *txn, *attempt)?;
                 }
+                if let Some(id) = forget.bundles.iter().find(|id| !self.bundles.contains_key(id)) {
+                    return Err(format!("{group} forgets bundle {id}, which its target has not ended yet"));
+                }
             }
-            Command::BundleEnd(end) if end.at.is_some() => {
-                let verdicts = (end.at, end.refused.clone());
-                let first = self.bundles.entry(end.id).or_insert_with(|| verdicts.clone());
-                if *first != verdicts {
+            Command::BundleEnd(end) if end.id.target == group => {
+                let first = self.bundles.entry(end.id).or_insert_with(|| end.clone());
+                if !end.commits.is_empty() && *first != *end {
                     return Err(format!("{group} ends bundle {} in another way than before", end.id));
                 }
             }
@@ -127,6 +127,7 @@ impl Atomicity {
             | Command::Read(_)
             | Command::Cancel(_)
             | Command::Bundle(_)
+            | Command::BundleDecide(_)
             | Command::BundleEnd(_)
             | Command::Move(_)
             | Command::Catalog(_)

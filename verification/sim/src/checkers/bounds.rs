@@ -316,9 +316,8 @@ impl Checker for Bounds {
 
     fn on_applied(&mut self, applied: &AppliedEntries<'_>) -> Verdict {
         let Some(AppliedState { totals, .. }) = applied.state else { return Ok(()) };
-        // The limit applies to each group's prepares, and to the bundles from and to each other group: n + 2(n - 1)
-        // times.
-        let max_in_doubt = self.max_in_doubt_per_group.saturating_mul((3 * self.groups).saturating_sub(2));
+        // The limit applies to each group's prepares, and to the bundles of each other group: n + (n - 1) times.
+        let max_in_doubt = self.max_in_doubt_per_group.saturating_mul((2 * self.groups).saturating_sub(1));
         let requested = self.usage.volume;
         if totals.waiting > self.max_waiting.min(requested) || totals.in_doubt > max_in_doubt.min(requested) {
             return Err(format!("{} on {} holds more than was asked for: {totals:?}", applied.group, applied.node));

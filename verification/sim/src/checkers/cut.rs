@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 
 use drachma_ledger::Ledger;
 use drachma_ledger::output::{ApplyOutput, TxnOutput};
-use drachma_protocol::ids::{AccountId, Attempt, GroupId, MoveId, ShardId, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, BundleId, GroupId, MoveId, ShardId, Slot, TxnId};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Command, EntryContent, Verdict as Ending};
 use drachma_protocol::message::cut::{CutAnswer, CutRequest};
@@ -60,6 +60,8 @@ pub struct Cut {
     handed_over: BTreeMap<MoveId, Moment>,
     /// The latest moment of the yes votes on each attempt.
     votes: BTreeMap<(TxnId, Attempt), Moment>,
+    /// The moment of the votes on each open bundle.
+    bundle_votes: BTreeMap<BundleId, Moment>,
     /// The auditor's questions, by correlation id.
     questions: BTreeMap<u64, CutRequest>,
     /// The date up to which each account was declared complete.
@@ -220,6 +222,21 @@ impl Cut {
                 if let Some(voted) = voted.filter(|voted| verdict == Ending::Commit && is_before(at, *voted)) {
                     return Err(format!("it commits {txn} at {at:?}, before a vote at {voted:?}"));
                 }
+            }
+            ApplyOutput::Txn(TxnOutput::BundleVoted(ref vote)) if vote.holds_any() => {
+                self.bundle_votes.insert(vote.id, vote.at);
+            }
+            ApplyOutput::Txn(TxnOutput::BundleDecided(ref decided)) => {
+                for end in &decided.ends {
+                    let voted = self.bundle_votes.get(&end.id).copied().unwrap_or_default();
+                    let mut moments = end.commits.iter().map(|commit| end.moment_of(*commit));
+                    if let Some(at) = moments.find(|at| is_before(*at, voted)) {
+                        return Err(format!("it commits in bundle {} at {at:?}, before a vote at {voted:?}", end.id));
+                    }
+                }
+            }
+            ApplyOutput::Txn(TxnOutput::BundleEnded(id)) => {
+                self.bundle_votes.remove(&id);
             }
             _ => {}
         }

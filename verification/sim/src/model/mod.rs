@@ -12,7 +12,7 @@
 //! | `paxos/losses` | elections after logs have lost their ends |
 //! | `commit/` | two groups that commit transfers together, over idealised logs |
 //! | `commit/moves` | the same groups, while a shard moves between them |
-//! | `commit/bundles` | three groups with step batches; one group may be lost |
+//! | `commit/bundles` | three groups with step batches or bundles; one group may be lost |
 //! | `shared` | states made of digests, and cached steps |
 //! | `network` | messages in flight, in no order |
 //! | `explore` | the search and its report |
@@ -38,7 +38,7 @@ pub enum ModelName {
     Paxos,
     /// Two-phase commit between groups.
     Commit,
-    /// Step batches among three groups.
+    /// Step batches or bundles among three groups.
     Bundles,
     /// Transactions that lock the same accounts in two groups.
     Waiting,
@@ -124,10 +124,11 @@ pub struct Options {
     pub timers: u8,
     /// Client commands, at most 8; in `bundles`, the transactions of the one request, at most 4.
     pub commands: u8,
-    /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. Only `commit` and `move`.
+    /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. In `bundles`: whether
+    /// the transactions are plain payments.
     pub bundles: bool,
-    /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each group, so that
-    /// few bundles end within the bounds. Not for `paxos`.
+    /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each target, so
+    /// that few bundles end within the bounds. Not for `paxos`.
     pub end_at_once: bool,
     /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the
     /// transfer may differ from an earlier one. `commit` only.

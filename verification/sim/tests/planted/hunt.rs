@@ -138,7 +138,8 @@ fn the_bugs_of_updates_and_closings_are_found() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_a_recovery_are_found() {
-    for bug in [Bug::RecoverPresumesAbort, Bug::RecoverAbortsBundles, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf] {
+    for bug in [Bug::RecoverPresumesAbort, Bug::RecoverIgnoresOpenItems, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf]
+    {
         assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
@@ -164,8 +165,26 @@ fn the_bugs_that_need_many_requests_are_found_by_their_checkers() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
-fn a_bundle_of_an_earlier_leadership_is_found_when_threads_stall() {
-    assert!(hunt(&REAL, Bug::LateBundlePrepared, seeds(0, 20 * SEEDS_PER_BUG)).found.is_some());
+fn the_bugs_of_bundles_are_found_by_models_and_trials() {
+    for bug in [
+        Bug::BundleAborted,
+        Bug::BundleAwaitsAllVotes,
+        Bug::BundleDatedAtHome,
+        Bug::BundleDecidedTwice,
+        Bug::BundleEndTooEarly,
+        Bug::BundleIgnoresAttempt,
+        Bug::BundlesForgotten,
+        Bug::BundlesUnbounded,
+        Bug::LateBundleDecided,
+        Bug::LaterLeavesAtOnce,
+        Bug::MovedSideSkipped,
+        Bug::OutcomeLeavesHeld,
+        Bug::OwnIdIsPlain,
+        Bug::PlainNeverWaits,
+        Bug::VotedAfterEnd,
+    ] {
+        assert!(hunt(&REAL, bug, seeds(0, SEEDS_PER_BUG)).found.is_some(), "{} is not found", bug.name());
+    }
 }
 
 #[test]

@@ -13,8 +13,6 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let votes = Options { invariants: vec!["votes-are-applied".to_owned()], ..commit.clone() };
     let bundles =
         Options { bundles: true, end_at_once: true, timers: 1, depth: Some(17), threads: 1, ..commit.clone() };
-    let late = Options { late_account: true, timers: 0, ..bundles.clone() };
-    let locked = Options { locked_account: true, crashes: 0, timers: 0, ..bundles.clone() };
     let ends = Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles.clone() };
     let moving = Options { elections: 0, crashes: 0, ..Options::of(ModelName::Move) };
     let across = Options { across: true, ..moving.clone() };
@@ -34,10 +32,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (ModelName::Commit, &commit, Bug::VotedOnReceipt, "atomicity", 5),
         (ModelName::Commit, &votes, Bug::VotedOnReceipt, "votes-are-applied", 2),
         (ModelName::Commit, &commit, Bug::ResolvedOnReceipt, "without faults everything comes to rest", 9),
-        (ModelName::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
-        (ModelName::Commit, &locked, Bug::VotedAfterEnd, "what is answered is what happened", 17),
-        (ModelName::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
-        (ModelName::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 4),
+        (ModelName::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 0),
         (ModelName::Commit, &cancel, Bug::CancelNotRecorded, "what is answered is what happened", 2),
         (ModelName::Bundles, &general, Bug::BatchedVotesAllYes, "atomicity", 6),
         (ModelName::Bundles, &general, Bug::BatchedCommitsEarly, "atomicity", 7),

@@ -70,6 +70,14 @@ fn a_transaction_that_is_refused_or_waits_leaves_the_rest_of_its_bundle_alone() 
 }
 
 #[test]
+fn plain_payments_end_alike_in_bundles_and_beside_them() {
+    let bounds = Options { bundles: true, end_at_once: true, ..Options::of(ModelName::Bundles) };
+    assert_good(&check(ModelName::Bundles, &Options { commands: 2, ..bounds.clone() }));
+    let locked = Options { commands: 1, cancels: 0, lost: false, locked_account: true, ..bounds };
+    assert_good(&check(ModelName::Bundles, &locked));
+}
+
+#[test]
 fn a_shard_moves_and_comes_back_with_all_that_happened_to_it() {
     let bounds = Options { elections: 0, crashes: 0, ..Options::of(ModelName::Move) };
     assert_good(&check(ModelName::Move, &Options { orders: 2, ..bounds.clone() }));

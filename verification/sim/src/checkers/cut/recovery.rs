@@ -141,8 +141,6 @@ struct Stream {
 struct HealthyGroups {
     groups: BTreeSet<GroupId>,
     tails: Vec<Change>,
-    /// The transfers of the bundles that are open in two of them, each with the timestamp that follows from the votes.
-    voted: BTreeSet<(Timestamp, TxnId)>,
 }
 
 struct RecoveryResult {
@@ -289,7 +287,6 @@ impl Cut {
     /// What the healthy groups have after their tails.
     fn healthy(&self, used: &[UsedReplica<'_>]) -> Result<HealthyGroups, String> {
         let mut healthy = HealthyGroups::default();
-        let mut votes = BTreeMap::new();
         let mut scratch = Cut { key_changes: self.key_changes.clone(), ..Cut::default() };
         for &UsedReplica { group, log, .. } in used.iter().filter(|survivor| survivor.is_healthy) {
             // A new group that has applied nothing has no shard.
@@ -298,14 +295,6 @@ impl Cut {
                 let entry = from_slice(bytes).map_err(|error| format!("{group} has accepted no entry: {error}"))?;
                 let chosen = ChosenEntry { group, slot: ledger.applied(), entry: &entry };
                 healthy.tails.extend(scratch.apply(&mut ledger, &chosen)?.0);
-            }
-            let bundles = ledger.bundles();
-            for open in [bundles.coordinated_by(group), bundles.coordinated_elsewhere(group)].concat() {
-                let Some(other) = votes.insert(open.bundle.id, open.vote.at.timestamp) else { continue };
-                let transfers: Vec<Transfer> = from_slice(&open.bundle.body).map_err(|error| error.to_string())?;
-                healthy.voted.extend(
-                    transfers.iter().map(|transfer| (other.max(open.vote.at.timestamp), TxnId::from(transfer))),
-                );
             }
             healthy.groups.insert(group);
         }
@@ -380,6 +369,9 @@ impl Recoveries {
                 },
                 Command::Begin(Begin { action, .. }) => {
                     action.decode().and_then(|action| action.transaction().cloned()).into_iter().collect()
+                }
+                Command::BundleDecide(decide) => {
+                    decide.actions().filter_map(|action| action.transaction().cloned()).collect()
                 }
                 _ => continue,
             };
@@ -620,7 +612,7 @@ impl RecoveryResult {
     }
 
     /// A transaction has all the postings, holds and ids that it has in the run, and no others. If the run has
-    /// discarded it, a survivor had accepted it, or both groups had voted on its bundle.
+    /// discarded it, a survivor had accepted it.
     fn check_transaction(&self, place: StreamPosition, truth: &Stream) -> Verdict {
         let (timestamp, txn) = place;
         let rows = self.stream.rows(place);
@@ -641,18 +633,9 @@ impl RecoveryResult {
                 && real.iter().filter(is_nested).all(is_kept)
                 && real.iter().filter(is_state).all(|row| is_kept(row) || !self.is_exact(timestamp) && has_state(row))
         } else {
-            let is_of_bundle = |row: &ChangeContent| match row {
-                ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
-                ChangeContent::Outcome(own) => own.outcome != Outcome::Committed && own.record.is_none(),
-                _ => false,
-            };
             // Below the cut, only the tail of a healthy group may differ from the run.
             let is_of_healthy_tail = self.healthy.tails.iter().any(|row| (row.at.timestamp, row.txn) == place);
-            if self.traces.contains(&place) {
-                is_of_healthy_tail || !self.is_exact(timestamp)
-            } else {
-                rows.iter().all(is_of_bundle)
-            }
+            self.traces.contains(&place) && (is_of_healthy_tail || !self.is_exact(timestamp))
         };
         if is_right { Ok(()) } else { Err(format!("it has {rows:?} of {place:?}, but the run {real:?}")) }
     }
@@ -661,12 +644,10 @@ impl RecoveryResult {
     fn is_due(&self, WrittenRow { group, row, .. }: &WrittenRow) -> bool {
         self.healthy.groups.contains(group)
             && self.is_exact(row.at.timestamp)
-            && (self.healthy.voted.contains(&(row.at.timestamp, row.txn))
-                || !self.stream.rows(position_of(row)).is_empty())
+            && !self.stream.rows(position_of(row)).is_empty()
     }
 
-    /// Below the cut, what healthy groups had in doubt is whole if it is there at all, and their bundles
-    /// are there.
+    /// Below the cut, what healthy groups had in doubt is whole if it is there at all.
     fn check_future_rows(&self, future: &[WrittenRow]) -> Verdict {
         future.iter().filter(|fact| self.is_due(fact)).try_for_each(|WrittenRow { row, .. }| {
             // A posting may stand for its outcome, and an account that is closed and opened again needs no row.

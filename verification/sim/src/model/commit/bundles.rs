@@ -1,4 +1,7 @@
-//! The model `bundles`: three groups, and one request whose transactions share their bundles.
+//! The model `bundles`: three groups, and one request whose transactions travel together.
+//!
+//! They are general transactions in step batches, or with `--bundles` plain payments in bundles. A payment that meets a
+//! lock or a silent group continues as an attempt, so both protocols also run side by side.
 //!
 //! The first group coordinates all of them. The third one may be lost for good at any time: it then takes and sends
 //! nothing, but its earlier messages may still arrive.
@@ -20,6 +23,7 @@ use crate::model::shared::Hashed;
 /// The numbers of the transactions that the properties name.
 const PAYMENT: usize = 0;
 const HOLD: usize = 1;
+const SECOND_PAYMENT: usize = 1;
 const OVERDRAFT: usize = 2;
 
 /// The groups of each transaction, its home first.
@@ -36,17 +40,11 @@ pub(super) const DECISIONS_FOLLOW_VOTES: &str = "decisions-follow-votes";
 /// that the third group refuses, and a payment that competes with the hold for its money.
 pub(super) fn transaction(number: u8) -> Transaction {
     let id = TransferId(u128::from(number) + 1);
-    let leg = |debit, credit, amount| Transfer {
-        id: TransferId(0),
-        debit: AccountId(debit),
-        credit: AccountId(credit),
-        amount,
-        ..transfer(0)
-    };
     let of_legs =
         |legs: &[Transfer]| Transaction::new(id, Vec::new(), legs.iter().copied().map(Operation::Transfer).collect());
     match usize::from(number) {
-        PAYMENT => of_legs(&[leg(1, 3, 6), leg(1, 5, 1)]).named("t1@~1".parse::<TxnName>().expect("a valid name")),
+        // The id of its first transfer keeps it out of the bundles.
+        PAYMENT => of_legs(&[Transfer { id: TransferId(9), ..leg(1, 3, 6) }, leg(1, 5, 1)]).named(name(number)),
         HOLD => {
             let hold = PlaceHold { transfer: Transfer { id, ..leg(2, 4, 6) }, timeout: None };
             Transaction::of_chain(vec![Operation::Hold(hold)])
@@ -54,6 +52,30 @@ pub(super) fn transaction(number: u8) -> Transaction {
         OVERDRAFT => of_legs(&[leg(1, 5, 1), leg(6, 1, 11)]),
         _ => of_legs(&[leg(2, 4, 6)]),
     }
+}
+
+/// The plain payments of the request, in the same groups. The second and the fourth compete for money in a target.
+pub(super) fn payment(number: u8) -> Transaction {
+    let legs = match usize::from(number) {
+        PAYMENT => vec![leg(1, 3, 6), leg(1, 5, 1)],
+        OVERDRAFT => vec![leg(1, 5, 1), leg(6, 1, 11)],
+        _ => vec![leg(4, 2, 6)],
+    };
+    let operations = legs.into_iter().map(|leg| Operation::Transfer(Transfer { code: code_of(number), ..leg }));
+    Transaction::new(name(number).id(), Vec::new(), operations.collect()).named(name(number))
+}
+
+/// The code that marks the postings of a plain payment.
+pub(super) fn code_of(number: u8) -> u16 {
+    u16::from(number) + 1
+}
+
+fn name(number: u8) -> TxnName {
+    format!("t{}@~1", number + 1).parse().expect("a valid name")
+}
+
+fn leg(debit: u128, credit: u128, amount: u128) -> Transfer {
+    Transfer { id: TransferId(0), debit: AccountId(debit), credit: AccountId(credit), amount, ..transfer(0) }
 }
 
 impl State {
@@ -93,10 +115,17 @@ impl State {
 
 /// What must always hold, besides the properties of `commit`.
 pub(super) fn always(model: &CommitModel) -> Vec<Property<CommitModel>> {
-    let mut always =
-        vec![Property::always("a transaction needs only its own groups", |_, state: &State| ends_alone(state))];
+    let mut always: Vec<Property<CommitModel>> = if model.setup.payments {
+        vec![Property::always("a payment gets a second bundle before an attempt", |_, state: &State| {
+            gets_second_bundle(state)
+        })]
+    } else {
+        vec![Property::always("a transaction needs only its own groups", |_, state: &State| ends_alone(state))]
+    };
     if model.setup.timestamps {
-        always.push(Property::always(DECISIONS_FOLLOW_VOTES, |_, state: &State| decisions_follow_votes(state)));
+        always.push(Property::always(DECISIONS_FOLLOW_VOTES, |_, state: &State| {
+            decisions_follow_votes(state) && ends_follow_votes(state)
+        }));
     }
     always
 }
@@ -126,7 +155,23 @@ fn decisions_follow_votes(state: &State) -> bool {
     })
 }
 
-/// Whether the payment is cancelled, while a bundle with its commit is still to be applied.
+/// The same for the commits of bundles.
+fn ends_follow_votes(state: &State) -> bool {
+    let ends = state.groups[0].applied.ledger.bundles().ends();
+    state.groups.iter().flat_map(|group| group.applied.ledger.bundles().votes()).all(|vote| {
+        let Some(end) = ends.iter().find(|end| end.id == vote.id) else { return true };
+        end.commits.iter().map(|commit| end.moment_of(*commit)).all(|at| at.latest(vote.at) == at)
+    })
+}
+
+/// Without faults, the first attempt follows two bundles. A coordinator numbers both in one sequence.
+fn gets_second_bundle(state: &State) -> bool {
+    let is_undisturbed = (state.usage.duplicates, state.usage.failures, state.usage.timers) == (0, 0, 0);
+    let records = state.groups[0].applied.ledger.view().coordinated();
+    !is_undisturbed || records.iter().all(|record| record.attempt.number > 2)
+}
+
+/// Whether the payment is cancelled, while a step batch with its commit is still to be applied.
 fn cancel_has_won(state: &State) -> bool {
     let commits_payment = |step: Command| match step {
         Command::Decide(decide) => decide.verdict == Verdict::Commit && decide.txn.first.is_name_home(),
@@ -144,7 +189,7 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
     let lost = |one: Sometimes<CommitModel>| two(one).needs("--lost 1", bounds.lost);
     let may_be_late = bounds.locked_account || bounds.duplicates > 0 || bounds.elections > 0;
     vec![
-        three(Sometimes::new("every group logs a bundle", |_, state: &State| state.usage.batched == [true; 3])),
+        three(Sometimes::new("every group logs a step batch", |_, state: &State| state.usage.batched == [true; 3])),
         two(Sometimes::new("several votes travel together", |_, state: &State| {
             state.has_reply(|reply| reply.yes.len() > 1)
         })),
@@ -155,11 +200,11 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
         two(Sometimes::new("the payment commits in all three groups", |_, state: &State| {
             PARTICIPANTS[PAYMENT].iter().all(|group| state.has_committed(*group, PAYMENT))
         })),
-        three(Sometimes::new("one transaction of a bundle commits, and one is rejected", |_, state: &State| {
+        three(Sometimes::new("one transaction of a batch commits, and one is rejected", |_, state: &State| {
             let answers = [PAYMENT, OVERDRAFT].map(|number| state.clients[number].answer);
             answers == [Some(Answer::Committed), Some(Answer::Rejected)]
         })),
-        two(Sometimes::new("a cancellation overtakes a bundled commit", |_, state: &State| cancel_has_won(state)))
+        two(Sometimes::new("a cancellation overtakes a batched commit", |_, state: &State| cancel_has_won(state)))
             .needs("--cancels 1", bounds.cancels > 0),
         lost(Sometimes::new("the hold commits while the payment waits for a lost group", |_, state: &State| {
             let waits = state.outcome(0, PAYMENT).is_none() && state.holds(1, PAYMENT);
@@ -174,5 +219,37 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
             state.groups[0].applied.decided_for_another
         }))
         .needs("--elections 1", bounds.elections > 0),
+    ]
+}
+
+/// The same for plain payments.
+pub(super) fn sometimes_of_payments(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
+    let commands = |one: Sometimes<CommitModel>| one.needs("--commands 1", bounds.commands > 0);
+    vec![
+        commands(Sometimes::new("the payment commits in all three groups", |_, state: &State| {
+            PARTICIPANTS[PAYMENT].iter().all(|group| state.has_committed(*group, PAYMENT))
+        }))
+        .needs("--end-at-once", bounds.end_at_once),
+        Sometimes::new("one payment of a bundle commits, and one is rejected", |_, state: &State| {
+            let answers = [PAYMENT, OVERDRAFT].map(|number| state.clients.get(number).and_then(|client| client.answer));
+            answers == [Some(Answer::Committed), Some(Answer::Rejected)]
+        })
+        .needs("--commands 3", bounds.commands > 2),
+        commands(Sometimes::new("a cancellation overtakes a bundle", |_, state: &State| {
+            state.is_cancelled_while_held()
+        }))
+        .needs("--cancels 1", bounds.cancels > 0),
+        commands(Sometimes::new("a payment continues as an attempt", |_, state: &State| {
+            !state.groups[0].applied.ledger.view().coordinated().is_empty()
+        }))
+        .needs("--locked-account", bounds.locked_account),
+        Sometimes::new("a bundle is decided without a lost group", |_, state: &State| {
+            let answers =
+                [PAYMENT, SECOND_PAYMENT].map(|number| state.clients.get(number).and_then(|client| client.answer));
+            state.usage.lost && answers == [None, Some(Answer::Committed)]
+        })
+        .needs("--commands 2", bounds.commands > 1)
+        .needs("--lost 1", bounds.lost)
+        .needs("--timers 1", bounds.timers > 0),
     ]
 }

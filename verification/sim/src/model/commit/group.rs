@@ -9,13 +9,13 @@ use drachma_actors::role::local::Serve;
 use drachma_ledger::Ledger;
 use drachma_ledger::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId};
-use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::command::{Entry, EntryContent, FORMAT, LeaderStart};
-use drachma_protocol::message::operator::AccountsCall;
+use drachma_protocol::message::operator::{AccountsCall, PageCall};
 use drachma_protocol::model::{Member, Operation, Outcome};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
+use super::bundles::code_of;
 use super::moves::ShardState;
 use super::node::{Answer, BALANCE, GROUPS, Setup, answer_of, node_id};
 
@@ -42,8 +42,6 @@ pub(super) struct ModelLedger {
     pub(super) at_rest: bool,
     /// Nothing is in doubt, waiting, or undecided. Decisions may lack acknowledgements.
     pub(super) holds_nothing: bool,
-    /// A bundle of this group has not ended, so clients may know more than its log.
-    pub(super) is_bundling: bool,
     /// There is a decided record that an earlier leader had begun.
     pub(super) decided_for_another: bool,
     /// There is a record beyond its leader's first attempt.
@@ -59,8 +57,6 @@ pub(super) struct EntryResults {
     /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at
     /// once.
     pub(super) answer: Option<Answer>,
-    /// The command was refused, and may be retried.
-    pub(super) is_deferred: bool,
 }
 
 /// The ledger determines all other fields.
@@ -88,7 +84,7 @@ impl ModelLedger {
             let txn = setup.txn(number);
             let is_held =
                 in_doubt.iter().any(|held| held.txn == txn && !held.waiting) || ledger.bundles().is_prepared(txn);
-            Side { outcome: ledger.view().outcome(txn), is_held }
+            Side { outcome: outcome(&ledger, setup, number), is_held }
         };
         let leader = ledger.view().leader();
         let totals = ledger.view().totals();
@@ -102,7 +98,6 @@ impl ModelLedger {
             sides: (0..setup.commands).map(side).collect(),
             holds_after_outcome: in_doubt.iter().any(|held| ledger.view().outcome(held.txn).is_some()),
             holds_twice: in_doubt.iter().any(|held| ledger.bundles().is_prepared(held.txn)),
-            is_bundling: !ledger.bundles().coordinated_by(group).is_empty(),
             at_rest: holds_nothing && totals.coordinated == 0 && coordinated.is_empty(),
             holds_nothing,
             decided_for_another: coordinated.iter().any(|r| r.verdict.is_some() && r.attempt.ballot < leader)
@@ -139,11 +134,6 @@ impl ModelLedger {
                     results.answer =
                         Some(if outcome == Outcome::Committed { Answer::Committed } else { Answer::Rejected });
                 }
-                ApplyOutput::Client(ClientOutput {
-                    result: CommandResult::Refused(RefusalReason::Overloaded), ..
-                }) => {
-                    results.is_deferred = true;
-                }
                 ApplyOutput::Client(_)
                 | ApplyOutput::Read(..)
                 | ApplyOutput::ReadExpired(_)
@@ -177,11 +167,7 @@ impl ModelLedger {
             map: self.ledger.view().map().clone(),
             coordinated: self.ledger.view().coordinated(),
             in_doubt: self.ledger.view().in_doubt(),
-            bundles: [
-                self.ledger.bundles().coordinated_by(self.group),
-                self.ledger.bundles().coordinated_elsewhere(self.group),
-            ]
-            .concat(),
+            bundle_votes: self.ledger.bundles().votes(),
             bundle_ends: self.ledger.bundles().ends(),
             departures: self.ledger.view().departures(),
             format_version: FORMAT,
@@ -189,8 +175,17 @@ impl ModelLedger {
     }
 }
 
+/// The outcome of a transfer or transaction in one group. Of a bundled payment, a target has only the postings.
+fn outcome(ledger: &Ledger, setup: Setup, number: u8) -> Option<Outcome> {
+    let is_posted = || {
+        let rows = ledger.view().posted_page(&PageCall { from: 0, limit: 100 }).rows;
+        rows.iter().any(|row| row.transfer.code == code_of(number))
+    };
+    ledger.view().outcome(setup.txn(number)).or_else(|| (setup.payments && is_posted()).then_some(Outcome::Committed))
+}
+
 fn is_balanced(ledger: &Ledger, setup: Setup) -> bool {
-    let is_committed = |number: &u8| ledger.view().outcome(setup.txn(*number)) == Some(Outcome::Committed);
+    let is_committed = |number: &u8| outcome(ledger, setup, *number) == Some(Outcome::Committed);
     let mut posted = Vec::new();
     let mut pending = Vec::new();
     for operation in (0..setup.commands).filter(is_committed).flat_map(|number| setup.operations(number)) {

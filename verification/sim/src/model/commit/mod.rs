@@ -23,9 +23,10 @@ use std::sync::Arc;
 use stateright::{Model, Property};
 
 use drachma_ledger::output::TxnOutput;
-use drachma_protocol::ids::{Attempt, TxnId};
+use drachma_protocol::ids::{Attempt, BundleId, TxnId};
 use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::command::{Bundle, BundleEnd, Command, EntryContent};
+use drachma_protocol::message::bundle::BundleEnd;
+use drachma_protocol::message::command::{Command, EntryContent};
 use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::message::txn::{Vote, VoteKind};
 use drachma_protocol::model::{Outcome, Reason};
@@ -94,8 +95,6 @@ struct Usage {
     /// The locked account is free.
     unlocked: bool,
     cancels: u8,
-    /// A cancellation was refused for now.
-    cancel_deferred: bool,
     /// The third group is lost.
     lost: bool,
     /// The groups that have applied a step batch.
@@ -182,6 +181,7 @@ impl CommitModel {
             moves,
             across: options.across || !moves,
             general,
+            payments: general && options.bundles,
             conflicts: name == ModelName::Waiting,
             timestamps: options.invariants.iter().any(|name| name == bundles::DECISIONS_FOLLOW_VOTES),
         };
@@ -328,7 +328,6 @@ impl CommitModel {
             state.clients[usize::from(number)].on_response(results.answer);
         }
         if let [Command::Cancel(_)] = commands.as_slice() {
-            state.usage.cancel_deferred |= results.is_deferred;
             state.clients[0].record_answer(results.answer);
         }
         self.notify_leader(state, index, &results.events);
@@ -682,7 +681,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
     let alone = |one: Sometimes<CommitModel>| one.needs("no --bundles", !bounds.bundles);
     let bundled = |one: Sometimes<CommitModel>| one.needs("--bundles", bounds.bundles);
     let cancels = |one: Sometimes<CommitModel>| one.needs("--cancels 1", bounds.cancels > 0);
-    let may_end = !bounds.bundles || bounds.end_at_once || bounds.timers > 1;
+    let may_end = !bounds.bundles || bounds.end_at_once || bounds.timers > 0;
     // Preparing ends before anything is sent again, so this needs a copy, or a new coordinator that asks again.
     let copy = |one: Sometimes<CommitModel>| one.needs("--duplicating 1", bounds.elections + bounds.duplicates > 0);
     vec![
@@ -709,11 +708,9 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
             state.groups.iter().any(|group| group.applied.tried_again)
         }))))
         .needs("--retries 1", bounds.retries > 0),
-        bundled(election(timer(command(Sometimes::new(
-            "a bundle and an attempt hold the same id",
-            |_, state: &State| state.groups.iter().any(|group| group.applied.holds_twice),
-        )))))
-        .needs("--retries 1", bounds.retries > 0),
+        bundled(timer(command(Sometimes::new("a bundle and an attempt hold the same id", |_, state: &State| {
+            state.groups.iter().any(|group| group.applied.holds_twice)
+        })))),
         cancels(command(Sometimes::new("a transfer is cancelled", |_, state: &State| {
             state.groups[0]
                 .applied
@@ -721,11 +718,20 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
                 .first()
                 .is_some_and(|side| side.outcome == Some(Outcome::Rejected(Reason::Cancelled)))
         }))),
-        cancels(bundled(command(Sometimes::new("a cancellation must wait for a bundle", |_, state: &State| {
-            state.usage.cancel_deferred
+        cancels(bundled(command(Sometimes::new("a cancellation overtakes a bundle", |_, state: &State| {
+            state.is_cancelled_while_held()
         })))),
         copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.usage.vote_repeated))),
     ]
+}
+
+impl State {
+    /// Whether the first transfer or transaction is cancelled at its home, while the second group holds it.
+    fn is_cancelled_while_held(&self) -> bool {
+        let [home, target] = [0, 1].map(|group| self.groups[group].applied.sides.first());
+        home.is_some_and(|side| side.outcome == Some(Outcome::Rejected(Reason::Cancelled)))
+            && target.is_some_and(|side| side.is_held)
+    }
 }
 
 fn has_answer(state: &State, answer: Answer) -> bool {
@@ -770,14 +776,12 @@ fn is_atomic(model: &CommitModel, state: &State) -> bool {
     })
 }
 
-/// Every response to a client matches the log of the coordinator's group. Those about a bundle come before its end.
+/// Every response to a client matches the log of the coordinator's group.
 fn answers_are_true(model: &CommitModel, state: &State) -> bool {
     state.clients.iter().enumerate().all(|(number, client)| {
-        let home_ledger = &state.groups[model.home(number)].applied;
-        let decided = home_ledger.sides[number].outcome;
+        let decided = state.groups[model.home(number)].applied.sides[number].outcome;
         match client.answer {
             None => true,
-            Some(_) if decided.is_none() && home_ledger.is_bundling => true,
             Some(Answer::Committed) => decided == Some(Outcome::Committed),
             Some(Answer::Rejected) => matches!(decided, Some(Outcome::Rejected(_))),
         }
@@ -797,19 +801,14 @@ fn votes_are_applied(_: &CommitModel, state: &State) -> bool {
     })
 }
 
-/// A target that has neither held nor posted a transfer would not acknowledge an end that commits it. Only a
-/// faulty home sends such an end, so it is applied to a copy of the target's ledger.
+/// A target would not acknowledge a commit in a bundle that it has never seen. Only a faulty home sends such an end, so
+/// it is applied to a copy of the target's ledger.
 fn ends_are_known(model: &CommitModel, state: &State) -> bool {
-    (0..state.groups.len()).all(|home| {
-        let target = &state.groups[1 - home].applied;
-        let open = state.groups[home].applied.ledger.bundles().coordinated_by(GROUPS[home]);
-        target.sides.iter().any(|side| side.outcome.is_some() || side.is_held)
-            || open.into_iter().all(|prepared| {
-                let Bundle { id, count, body, .. } = prepared.bundle;
-                let end = BundleEnd { id, count, at: Some(Moment::default()), refused: Default::default(), body };
-                let content = EntryContent::Commands(vec![Command::BundleEnd(end)]);
-                let (_, results) = target.apply(target.ledger.time(), content, model.setup);
-                !results.events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
-            })
-    })
+    let ballot = state.groups[0].applied.ledger.view().leader();
+    let mut end = BundleEnd::abort(BundleId { home: GROUPS[0], target: GROUPS[1], ballot, number: u64::MAX });
+    end.commit(0, Moment::default());
+    let target = &state.groups[1].applied;
+    let content = EntryContent::Commands(vec![Command::BundleEnd(end)]);
+    let (_, results) = target.apply(target.ledger.time(), content, model.setup);
+    !results.events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
 }

@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use stateright::Property;
 
 use drachma_ledger::{Ledger, MoveExport};
-use drachma_protocol::ids::{AccountId, ShardGeneration, ShardId, TxnId};
+use drachma_protocol::ids::{AccountId, ShardGeneration, ShardId};
 use drachma_protocol::message::command::{Command, CommandKind, Submission};
 use drachma_protocol::message::moves::{
     CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Destination, MoveAction, MoveOrder, PieceRequest,
@@ -291,14 +291,10 @@ fn is_atomic(state: &State) -> bool {
     })
 }
 
-/// All responses to a transfer are its outcome. Those about a bundle come before its end.
+/// All responses to a transfer are its outcome.
 fn answers_are_true(state: &State) -> bool {
-    (0..).zip(&state.clients).all(|(number, client)| {
-        let txn = TxnId::from(&transfer(number));
-        let is_bundled = state.groups.iter().any(|group| group.applied.ledger.bundles().is_prepared(txn));
-        let outcome = state.facts.outcomes[usize::from(number)];
-        !client.has_conflicting_answers
-            && (client.answer.is_none() || client.answer == outcome || (outcome.is_none() && is_bundled))
+    state.clients.iter().zip(state.facts.outcomes).all(|(client, outcome)| {
+        !client.has_conflicting_answers && (client.answer.is_none() || client.answer == outcome)
     })
 }
 
@@ -323,7 +319,14 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
         })),
         across(Sometimes::new("a shard drains while a transfer is in doubt", |_, state: &State| {
             state.has_phase(|phase| matches!(phase, DeparturePhase::Draining(_)))
-        })),
+        }))
+        // A bundle holds nothing at its home, so that takes the transfer in the other direction.
+        .needs("--commands 3", !bounds.bundles || bounds.commands > 2),
+        across(Sometimes::new("a shard leaves the home of an undecided bundle", |_, state: &State| {
+            let target = &state.groups[1].applied;
+            target.shard_state.generation.is_some() && target.sides[0].is_held && state.facts.outcomes[0].is_none()
+        }))
+        .needs("--bundles", bounds.bundles),
         election(Sometimes::new(
             "a new leader of the source opens the shard of a complete copy",
             |_, state: &State| {

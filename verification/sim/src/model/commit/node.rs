@@ -30,7 +30,7 @@ use drachma_protocol::time::{Moment, Span, Time};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::Packet;
-use super::bundles::{PARTICIPANTS, transaction};
+use super::bundles::{PARTICIPANTS, payment, transaction};
 use super::waiting;
 use crate::model::network::Envelope;
 use crate::model::shared::Hashed;
@@ -43,7 +43,7 @@ pub(super) const BALANCE: u128 = 10;
 /// Short enough that preparing ends before anything is sent again: one timer less on the way to an abort.
 const DEADLINE: Span = Span::from_millis(40);
 
-/// How long the roles keep the end of a bundle before they propose it.
+/// How long a target keeps the end of a bundle before it proposes it.
 const END_DELAY: Span = Span::from_millis(2);
 
 /// The connection of the operator. Its responses are ignored.
@@ -96,7 +96,7 @@ pub(super) fn closing(setup: Setup) -> [Command; 2] {
 
 /// The command that cancels the first transfer or transaction.
 pub(super) fn cancel(setup: Setup) -> Command {
-    let name = setup.general.then(|| transaction(0)).and_then(|first| first.name().cloned());
+    let name = setup.transaction(0).filter(|_| setup.general).and_then(|first| first.name().cloned());
     Command::Cancel(Cancel { txn: setup.txn(0), by: Grant::UNRESTRICTED, name })
 }
 
@@ -124,6 +124,8 @@ pub(super) struct Setup {
     pub(super) across: bool,
     /// Whether there are three groups, and general transactions instead of transfers.
     pub(super) general: bool,
+    /// Whether these are plain payments, which travel in bundles.
+    pub(super) payments: bool,
     /// Whether there are transactions that conflict instead of transfers.
     pub(super) conflicts: bool,
     /// Whether changes get different timestamps.
@@ -150,7 +152,13 @@ impl Setup {
 
     /// The transaction with this number; `None` if the model has transfers.
     fn transaction(self, number: u8) -> Option<Transaction> {
-        if self.conflicts { Some(waiting::transaction(number)) } else { self.general.then(|| transaction(number)) }
+        if self.conflicts {
+            Some(waiting::transaction(number))
+        } else if self.payments {
+            Some(payment(number))
+        } else {
+            self.general.then(|| transaction(number))
+        }
     }
 
     /// The identity of a transfer or transaction.
@@ -176,7 +184,7 @@ impl Setup {
         if !self.general {
             return submit(CommandKind::TransfersAcross, number);
         }
-        let body = to_vec(&self.request(number).map(transaction).collect::<Vec<_>>());
+        let body = to_vec(&self.request(number).filter_map(|number| self.transaction(number)).collect::<Vec<_>>());
         ClientCommand { count: self.commands.into(), ..command(CommandKind::TransactionsAcrossAtOnce, body) }
     }
 
@@ -324,15 +332,7 @@ impl Node {
                 )])
             }
             NodeInput::Events(events) => all.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
-            NodeInput::Serve(serve) => all
-                .map(|role| {
-                    let mut serve = (**serve).clone();
-                    serve
-                        .bundles
-                        .retain(|prepared| (prepared.bundle.id.home == self.group) == (role == RoleKind::Coordinator));
-                    local(role, LocalMessage::Serve(serve))
-                })
-                .into(),
+            NodeInput::Serve(serve) => all.map(|role| local(role, LocalMessage::Serve((**serve).clone()))).into(),
             NodeInput::Follow(leader) => {
                 let follow = Follow { leader: Some(*leader), no_quorum: false };
                 all.map(|role| local(role, LocalMessage::Follow(follow))).into()

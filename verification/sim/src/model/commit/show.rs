@@ -43,6 +43,7 @@ impl Describe for CommitModel {
         match (self.setup.moves, self.setup.general) {
             (true, _) => super::moves::sometimes(&self.options),
             _ if self.setup.conflicts => super::waiting::sometimes(&self.options),
+            _ if self.setup.payments => super::bundles::sometimes_of_payments(&self.options),
             (_, true) => super::bundles::sometimes(&self.options),
             _ => super::sometimes(&self.options),
         }
@@ -97,7 +98,8 @@ fn show_group(group: &Group) -> String {
 }
 
 fn label(txn: TxnId, attempt: Attempt) -> String {
-    let number = if txn.first.is_name_home() { 1 } else { txn.id.0 }; // Only the first transaction has a name.
+    let named = (0..4).find(|number| super::bundles::payment(*number).id == txn.id);
+    let number = named.map_or(txn.id.0, |number| u128::from(number) + 1);
     format!("t{number} {}#{}", attempt.ballot, attempt.number)
 }
 
@@ -105,7 +107,7 @@ fn labels<'a>(attempts: impl IntoIterator<Item = &'a (TxnId, Attempt)>) -> Strin
     attempts.into_iter().map(|(txn, attempt)| label(*txn, *attempt)).collect::<Vec<_>>().join(", ")
 }
 
-fn show_bundle(batch: &StepBatch) -> String {
+fn show_batch(batch: &StepBatch) -> String {
     let steps: Vec<String> = batch.clone().steps().map(|step| show_command(&step)).collect();
     format!("StepBatch ({})", steps.join(", "))
 }
@@ -118,8 +120,9 @@ fn show_command(command: &Command) -> String {
         Command::Resolve(m) => format!("Resolve {} {:?}", label(m.txn, m.attempt), m.verdict),
         Command::Forget(_) => "Forget".to_owned(),
         Command::Bundle(b) => format!("Bundle {}", b.id),
-        Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
-        Command::StepBatch(batch) => show_bundle(batch),
+        Command::BundleDecide(d) => format!("BundleDecide {}#{} with {} votes", d.ballot, d.number, d.votes.len()),
+        Command::BundleEnd(e) => format!("BundleEnd {} with {} commits", e.id, e.commits.len()),
+        Command::StepBatch(batch) => show_batch(batch),
         Command::Move(m) => m.kind().to_owned(),
         Command::Client(_)
         | Command::Read(_)
@@ -139,7 +142,7 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::Resolved(m) => format!("Resolved {}", label(m.txn, m.attempt)),
         TxnMessage::Inquire(m) => format!("Inquire {}", label(m.txn, m.attempt)),
         TxnMessage::Probe(m) => format!("Probe {}", labels(m.undecided.iter().chain(&m.decided))),
-        TxnMessage::StepBatch(batch) => show_bundle(batch),
+        TxnMessage::StepBatch(batch) => show_batch(batch),
         TxnMessage::StepBatchReply(m) => {
             let parts = [("yes", &m.yes), ("resolved", &m.resolved), ("waiting", &m.waiting)];
             let parts = parts.iter().filter(|(_, all)| !all.is_empty());
@@ -148,7 +151,7 @@ fn show(message: &TxnMessage) -> String {
         }
         TxnMessage::Bundle(m) => format!("Bundle {}", m.id),
         TxnMessage::BundleVote(m) => format!("BundleVote {} {:?}", m.id, m.refused),
-        TxnMessage::BundleEnd(m) => format!("BundleEnd {} {:?}", m.id, m.refused),
+        TxnMessage::BundleEnd(m) => format!("BundleEnd {} with {} commits", m.id, m.commits.len()),
         TxnMessage::BundleEnded(m) => format!("BundleEnded {}", m.id),
         TxnMessage::Move(m) => m.kind().to_owned(),
         TxnMessage::AskMovedAccounts(_)

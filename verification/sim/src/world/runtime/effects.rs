@@ -334,9 +334,15 @@ impl Runtime {
 
 /// The step that an effect belongs to, if nodes can crash or be paused before and after it.
 fn fault_point(effect: &Effect) -> Option<FaultPoint> {
-    let is_decide =
-        |commands: &[Command]| commands.iter().flat_map(Command::steps).any(|step| matches!(step, Command::Decide(_)));
-    let is_decided = |events: &[TxnOutput]| events.iter().any(|event| matches!(event, TxnOutput::Decided { .. }));
+    let is_decide = |commands: &[Command]| {
+        commands
+            .iter()
+            .flat_map(Command::steps)
+            .any(|step| matches!(step, Command::Decide(_) | Command::BundleDecide(_)))
+    };
+    let is_decided = |events: &[TxnOutput]| {
+        events.iter().any(|event| matches!(event, TxnOutput::Decided { .. } | TxnOutput::BundleDecided(_)))
+    };
     match effect {
         Effect::Persist { .. } => Some(FaultPoint::Append),
         Effect::Reply { .. } => Some(FaultPoint::Send(FailpointStep::Answer)),
@@ -428,8 +434,9 @@ fn duplicate_proposals(
     if ctx.healed || !permille(&mut ctx.rng, ctx.swarm.duplicate_proposals) {
         return;
     }
-    let may_repeat =
-        |command: &Command| matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_));
+    let may_repeat = |command: &Command| {
+        matches!(command, Command::Prepare(_) | Command::Decide(_) | Command::Resolve(_) | Command::BundleDecide(_))
+    };
     let commands = batch_steps(commands.iter().flat_map(Command::steps).filter(may_repeat), from.group);
     if commands.is_empty() {
         return;
