@@ -5,11 +5,10 @@ use drachma_actors::role::{LocalMessage, Message};
 use drachma_ledger::output::TxnOutput;
 use drachma_protocol::ids::{Ballot, BundleId, GroupId, Slot, TransferId, TxnId};
 use drachma_protocol::log::record::WalRecord;
+use drachma_protocol::message::bundle::{BundleEnd, BundleItem, BundleVote};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{
-    BundleEnd, ClientCommand, Command, CommandKind, Entry, EntryContent, Verdict,
-};
-use drachma_protocol::message::txn::{BundleVote, VoteKind};
+use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Entry, EntryContent, Verdict};
+use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{Action, EncodedAction, Operation, Outcome, Transaction, Transfer, TransferResult};
 use drachma_protocol::wire::codec::from_slice;
@@ -35,7 +34,7 @@ pub struct Description {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BundleMention {
     pub id: BundleId,
-    /// Its transfers, if the message contains them. Votes and ends only name the bundle.
+    /// Its items, if the message contains them. Votes and ends only name the bundle.
     pub txns: Vec<TransferId>,
 }
 
@@ -256,12 +255,21 @@ impl Description {
             Command::Read(read) => self.add_part(format!("read account {}", read.account)),
             Command::Cancel(cancel) => self.add(cancel.txn.id, format!("cancel {}", cancel.txn)),
             Command::Bundle(bundle) => {
-                let transfers: Vec<Transfer> = from_slice(&bundle.body).unwrap_or_default();
-                let text = |one: &Transfer| format!("{} of bundle {}", transfer(one), bundle.id);
-                for one in &transfers {
-                    self.add(one.id, text(one));
+                let items = bundle.items().unwrap_or_default();
+                for item in &items {
+                    self.add(item.txn().id, format!("{} of bundle {}", bundle_item(item), bundle.id));
                 }
-                self.bundles.push(BundleMention { id: bundle.id, txns: transfers.iter().map(|one| one.id).collect() });
+                let txns = items.iter().map(|item| item.txn().id).collect();
+                self.bundles.push(BundleMention { id: bundle.id, txns });
+            }
+            Command::BundleDecide(decide) => {
+                for action in decide.actions() {
+                    match action {
+                        Action::Transfer(one) => self.add(one.id, format!("decide {}", transfer(&one))),
+                        Action::Transaction(one) => self.add(one.id, format!("decide {}", transaction(&one))),
+                        Action::Expire(_) => {}
+                    }
+                }
             }
             Command::StepBatch(_) => {
                 for step in command.steps() {
@@ -377,6 +385,7 @@ fn command_gist(command: &Command) -> &'static str {
         Command::Forget(_) => "forget",
         Command::Cancel(_) => "cancel",
         Command::Bundle(_) => "bundle",
+        Command::BundleDecide(_) => "bundle decision",
         Command::BundleEnd(_) => "bundle end",
         _ => "",
     }
@@ -422,9 +431,13 @@ fn bundle_vote(vote: &BundleVote) -> String {
 }
 
 fn bundle_end(end: &BundleEnd) -> String {
-    match end.at {
-        Some(_) => format!("end of bundle {}, {} of {} refused", end.id, end.refused.len(), end.count),
-        None => format!("end of bundle {}, which never began", end.id),
+    format!("end of bundle {}, {} committed", end.id, end.commits.len())
+}
+
+fn bundle_item(item: &BundleItem) -> String {
+    match item.payment {
+        Some(txn) => format!("{} transfers ({:x})", item.legs.len(), txn.id.0),
+        None => transfer(&item.legs[0].transfer),
     }
 }
 
@@ -555,7 +568,14 @@ impl Description {
             TxnOutput::Due(expire) => self.add(expire.id, format!("due {:x}", expire.id.0)),
             TxnOutput::Resolved { txn, .. } => self.add(txn.id, format!("resolved {txn}")),
             TxnOutput::BundleVoted(vote) => self.add_bundle(vote.id, bundle_vote(vote)),
-            TxnOutput::BundleEnded(end) => self.add_bundle(end.id, bundle_end(end)),
+            TxnOutput::BundleEnded(id) => self.add_bundle(*id, format!("ended bundle {id}")),
+            TxnOutput::BundleDecided(decided) => {
+                self.add_part(format!("decided bundle {}#{}", decided.ballot, decided.number));
+                for end in &decided.ends {
+                    self.add_bundle(end.id, bundle_end(end));
+                }
+            }
+            TxnOutput::BundleVoid { ballot, number } => self.add_part(format!("void bundle {ballot}#{number}")),
             TxnOutput::Move(output) => self.add_part(moves::output(output)),
         }
     }

@@ -3,6 +3,7 @@
 //! A [`ReplicaLogReader`] does that for a running replica; [`LogReplay`] for entries from any source.
 
 mod arrivals;
+mod bundles;
 mod reader;
 mod suffix;
 
@@ -10,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_ledger::output::{ApplyOutput, ClientOutput, CommandResult, TxnOutput};
 use drachma_ledger::{Genesis, Ledger, LedgerQueryResult};
-use drachma_protocol::ids::{AccountId, Attempt, CommandRef, ShardId, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, BundleId, CommandRef, ShardId, Slot, TxnId};
+use drachma_protocol::message::bundle::Bundle;
 use drachma_protocol::message::client::{TransactionDone, TransactionItem, VersionedReply};
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Resolve, Verdict};
 use drachma_protocol::model::{
@@ -64,6 +66,8 @@ pub struct LogReplay {
     arrived_accounts: BTreeMap<AccountId, Slot>,
     // Prepares without a vote so far.
     prepared: BTreeMap<(TxnId, Attempt), (Action, Option<UserName>)>,
+    // The open bundles of other groups, each with the slot of its votes.
+    bundles: BTreeMap<BundleId, (Bundle, Slot)>,
     // Commands that are partly waiting.
     waiting: BTreeMap<CommandRef, Vec<Action>>,
 }
@@ -140,6 +144,7 @@ impl LogReplay {
             arrived: BTreeMap::new(),
             arrived_accounts: BTreeMap::new(),
             prepared: BTreeMap::new(),
+            bundles: BTreeMap::new(),
             waiting: BTreeMap::new(),
         }
     }
@@ -335,34 +340,12 @@ impl LogReplay {
                 self.end(txn, Some(verdict), &swapped, records);
             }
             TxnOutput::Move(_) => {}
-            TxnOutput::BundleVoted(vote) => {
-                let bundle = records.commands.iter().find_map(|command| match command {
-                    Command::Bundle(bundle) if bundle.id == vote.id => Some(bundle),
-                    _ => None,
-                });
-                let transfers: Vec<Transfer> =
-                    bundle.and_then(|bundle| from_slice(&bundle.body).ok()).unwrap_or_default();
-                let refused: BTreeSet<u32> = vote.refused.iter().map(|(index, _)| *index).collect();
-                for (index, transfer) in (0..).zip(transfers).filter(|(index, _)| !refused.contains(index)) {
-                    records.by = bundle.and_then(|bundle| bundle.by.of(index).user()).cloned();
-                    self.begin(TxnId::from(&transfer), transfer.into(), records);
-                }
-            }
-            TxnOutput::BundleEnded(end) => {
-                let transfers: Vec<Transfer> = from_slice(&end.body).unwrap_or_default();
-                let refused: BTreeMap<u32, Verdict> = end.refused.into_iter().collect();
-                for (index, transfer) in (0..).zip(transfers) {
-                    let txn = TxnId::from(&transfer);
-                    let verdict = refused.get(&index).copied();
-                    if verdict.is_some_and(|verdict| verdict != Verdict::Commit && verdict.is_final()) {
-                        self.begin(txn, transfer.into(), records);
-                    }
-                    let verdict = if end.at.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
-                    self.end(txn, Some(verdict), &RemoteSwaps::new(), records);
-                }
-            }
+            TxnOutput::BundleVoted(vote) => self.on_bundle_voted(&vote, records),
+            TxnOutput::BundleEnded(id) => self.on_bundle_ended(id, records),
+            TxnOutput::BundleDecided(decided) => self.on_bundle_decided(decided, records),
             TxnOutput::Queued { .. }
             | TxnOutput::Void { .. }
+            | TxnOutput::BundleVoid { .. }
             | TxnOutput::Denied { .. }
             | TxnOutput::Known { .. }
             | TxnOutput::Due(_) => {}
@@ -617,9 +600,13 @@ fn apply_entry(ledger: &mut Ledger, entry: Vec<u8>) -> Vec<ApplyOutput> {
     outputs
 }
 
-/// The actions requested by a client's command.
+/// The actions that a command decides here: those of a client, or the items of this group's bundle.
 fn actions(command: &Command) -> Vec<Action> {
-    let Command::Client(client) = command else { return Vec::new() };
+    let client = match command {
+        Command::Client(client) => client,
+        Command::BundleDecide(decide) => return decide.actions().collect(),
+        _ => return Vec::new(),
+    };
     match client.command.kind {
         CommandKind::Transfers | CommandKind::TransfersAtOnce => from_slice::<Vec<Transfer>>(&client.command.body)
             .map_or(Vec::new(), |batch| batch.into_iter().map(Action::from).collect()),

@@ -25,7 +25,7 @@ pub(super) struct SuffixReplay {
 
 pub(super) struct SuffixEntry {
     commands: Vec<Command>,
-    /// Its transactions within this group, each once.
+    /// Its transactions within this group and the items of this group's bundles, each once.
     pub(super) local_txns: Vec<TxnId>,
     date: Date,
 }

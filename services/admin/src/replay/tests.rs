@@ -4,6 +4,7 @@ use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, ReplicaId, ShardGeneration, TransferId};
+use drachma_protocol::message::bundle::{BundleDecide, BundleEnd, BundleItem, BundleVote};
 use drachma_protocol::message::command::{Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put, UserRole};
@@ -434,7 +435,7 @@ fn a_log_suffix_reports_the_outcomes_of_its_transactions() {
 }
 
 #[test]
-fn the_steps_of_a_bundle_are_reported_one_by_one_with_their_users() {
+fn the_steps_of_a_batch_are_reported_one_by_one_with_their_users() {
     let attempt = ATTEMPT;
     let deadline = Span::from_millis(2000);
     let verdict = Verdict::Commit;
@@ -484,4 +485,32 @@ fn the_steps_of_a_bundle_are_reported_one_by_one_with_their_users() {
         let events: Vec<_> = suffix.records(&page, &BTreeMap::new()).into_iter().map(|record| record.event).collect();
         assert_eq!(events, [RecordEvent::Start, RecordEvent::Start, RecordEvent::Commit, RecordEvent::Commit]);
     }
+}
+
+#[test]
+fn a_bundled_transfer_is_reported_once_although_its_retry_shares_the_bundle() {
+    let groups = [GroupId(1), GroupId(2)];
+    let id = BundleId { home: groups[0], target: groups[1], ballot: BALLOT, number: 1 };
+    let sent = transfer(1, 5, 3005, 4);
+    let action = Action::from(sent);
+    let decide = BundleDecide {
+        ballot: BALLOT,
+        number: 1,
+        sequence: 1,
+        groups: groups.repeat(2),
+        votes: vec![BundleVote { id, count: 2, at: Date(1).into(), refused: Vec::new() }],
+        body: to_vec(&action).repeat(2).into(),
+        ..BundleDecide::default()
+    };
+    let at_home = record_lines(&mut log(1), vec![Command::BundleDecide(decide)]);
+    assert_eq!(at_home, ["<1, Start>", "<1, Update, 5, 6>", "<1, Commit>"]);
+
+    let mut target = log(2);
+    let body = to_vec(&BundleItem::of(TxnId::from(&sent), &action, &groups, id.target)).repeat(2).into();
+    let bundle = Bundle { id, count: 2, body, ..Bundle::default() };
+    assert_eq!(record_lines(&mut target, vec![Command::Bundle(bundle)]), Vec::<String>::new());
+    let mut end = BundleEnd::abort(id);
+    end.commit(0, Date(1).into());
+    let at_target = record_lines(&mut target, vec![Command::BundleEnd(end.clone()), Command::BundleEnd(end)]);
+    assert_eq!(at_target, ["<1, Start>", "<1, Update, 3005, 14>", "<1, Commit>"]);
 }
