@@ -1,5 +1,5 @@
 //! Client requests in progress. Each gets one response when its last transfer has a result, unless it is to be answered
-//! at once: then the response does not wait for transfers that need a transaction of their own, nor for slow
+//! at once: then the response does not wait for items that need a late group or leave the bundles, nor for slow
 //! transactions, and their results follow one by one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ pub(super) struct Requests {
     last: u64,
     open: BTreeMap<u64, OpenRequest>,
     waiting: usize,
-    // The number of transfers in the open requests of each user.
+    // The number of each user's transfers without a result.
     of_users: BTreeMap<UserName, usize>,
     // When each open request with transactions is checked for slow ones.
     reviews: BTreeSet<(Time, u64)>,
@@ -140,16 +140,7 @@ impl Requests {
         (0..count as u32).map(move |index| RequestItem { request, index, is_ordered: false })
     }
 
-    fn remove(&mut self, request: u64) -> Option<OpenRequest> {
-        let open = self.open.remove(&request)?;
-        self.reviews.remove(&(open.review, request));
-        if let Some(user) = open.by.user() {
-            *self.of_users.get_mut(user).expect("every request was counted") -= open.count;
-        }
-        Some(open)
-    }
-
-    /// The number of transfers in the open requests of a user.
+    /// The number of a user's transfers without a result.
     pub(super) fn of_user(&self, by: &Grant) -> usize {
         by.user().and_then(|user| self.of_users.get(user)).copied().unwrap_or(0)
     }
@@ -186,6 +177,10 @@ impl Requests {
         assert!(open.remaining > 0, "every transfer gets one result");
         open.remaining -= 1;
         self.waiting -= 1;
+        // One late item must not keep its whole request in the user's share.
+        if let Some(user) = open.by.user() {
+            *self.of_users.get_mut(user).expect("every request was counted") -= 1;
+        }
         if let Some(has_result) = open.has_result.get_mut(waiter.index as usize) {
             *has_result = true;
         }
@@ -201,7 +196,8 @@ impl Requests {
             }
         }
         if open.remaining == 0 {
-            self.remove(waiter.request);
+            self.reviews.remove(&(open.review, waiter.request));
+            self.open.remove(&waiter.request);
         }
     }
 
@@ -216,8 +212,8 @@ impl Requests {
     }
 
     /// Responds to the due requests with transactions that withhold a result, or to all of them if a group `is_silent`.
-    /// A client combines transactions by their groups, but cannot know every moved account, so some may need a group
-    /// that is lost.
+    /// A client combines those that fit no bundle by their groups, but cannot know every moved account, so some may need
+    /// a group that is lost.
     ///
     /// The others are reviewed again after `interval`. They are only slow, and separate results would add to the load.
     pub(super) fn review(&mut self, now: Time, interval: Span, is_silent: bool, effects: &mut Effects) {
