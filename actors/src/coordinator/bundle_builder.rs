@@ -162,6 +162,15 @@ impl RunningBundle {
         self.parts.iter().filter(|(_, part)| part.vote.is_none()).map(|(target, _)| *target)
     }
 
+    /// The waiting clients' items that lack a vote.
+    pub(super) fn requests_without_votes(&self) -> impl Iterator<Item = RequestItem> {
+        self.items.iter().filter(|item| !self.has_all_votes(item)).filter_map(|item| item.request)
+    }
+
+    fn has_all_votes(&self, item: &SentItem) -> bool {
+        item.targets.iter().all(|target| self.parts[target].vote.is_some())
+    }
+
     /// A target's part, if its vote is still wanted.
     pub(super) fn unanswered(&self, target: GroupId) -> Option<&Bundle> {
         self.parts.get(&target).filter(|part| part.vote.is_none() && !self.is_proposed).map(|part| &part.bundle)
@@ -178,8 +187,7 @@ impl RunningBundle {
 
         // Giving up costs the other items a further bundle. So the wait grows with the time that these votes took,
         // because under load all targets are slow.
-        let is_complete = |item: &SentItem| item.targets.iter().all(|target| self.parts[target].vote.is_some());
-        if self.give_up_at.is_none() && self.items.iter().any(is_complete) {
+        if self.give_up_at.is_none() && self.items.iter().any(|item| self.has_all_votes(item)) {
             let slack = Span(cx.now.since(self.sent_at).0.saturating_mul(3)).min(cx.shared.inquire_after);
             self.give_up_at = Some(cx.now + cx.shared.probe_after + slack);
         }

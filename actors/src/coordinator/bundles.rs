@@ -53,8 +53,13 @@ pub(super) struct CoordinatorBundles {
     sequence: u64,
 }
 
+/// Whether an action is first tried in a bundle.
+pub(super) fn is_bundled(action: &Action, cx: &Context<'_>) -> bool {
+    cx.shared.limits.bundles > 0 && fits_bundle(action)
+}
+
 /// Whether an action may be an item of a bundle.
-pub(super) fn fits_bundle(action: &Action) -> bool {
+fn fits_bundle(action: &Action) -> bool {
     match action {
         Action::Transfer(transfer) => !transfer.debit.is_name_home(),
         Action::Transaction(transaction) => transaction.is_plain_payment() && action.encoded_len() <= ITEM_BYTES,
@@ -172,9 +177,7 @@ impl ServingCoordinator {
             match self.bundles.lanes.worst_of(&groups, cx) {
                 // It also limits what a lost group may tie up, and finds the outcome of a retry without any vote.
                 Some((Standing::Lost, _)) => self.backlog.push_back((item.request, item.action)),
-                Some((_, target)) if Lane::Late(target) != lane => {
-                    self.bundles.lanes.push(Lane::Late(target), item, &self.requests);
-                }
+                Some((_, target)) if Lane::Late(target) != lane => self.queue_for_late_target(target, item, cx),
                 _ => {
                     let by = self.requests.grant(item.request);
                     builder.push(txn, item, &groups, by, deadline, cx.shared.me.group);
@@ -182,6 +185,17 @@ impl ServingCoordinator {
             }
         }
         builder
+    }
+
+    /// Moves an item to the lane of a late target, and lets the response to its request leave without it. Its client
+    /// then sends more, so the lane needs a limit, or it would use up the capacity for the other groups.
+    fn queue_for_late_target(&mut self, target: GroupId, item: QueuedItem, cx: &mut Context<'_>) {
+        let lane = Lane::Late(target);
+        if self.bundles.lanes.queued_in(lane) >= cx.shared.limits.per_peer {
+            return self.requests.finish(item.request, &TransferResult::Retry.into(), cx.effects);
+        }
+        self.requests.defer(item.request, cx.effects);
+        self.bundles.lanes.push(lane, item, &self.requests);
     }
 
     fn send_bundle(&mut self, builder: BundleBuilder, lane: Lane, cx: &mut Context<'_>) {
@@ -279,6 +293,9 @@ impl ServingCoordinator {
         let missing: Vec<GroupId> = running.missing().collect();
         for target in &missing {
             self.bundles.lanes.on_overdue(*target, cx.now.since(running.sent_at));
+        }
+        for request in running.requests_without_votes() {
+            self.requests.defer(request, cx.effects);
         }
         // The bundle makes room in the common lane.
         let worst = self.bundles.lanes.worst_of(&missing, cx);

@@ -11,7 +11,7 @@ use drachma_protocol::share::Pool;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Decode, Reader, from_slice};
 
-use super::bundles::fits_bundle;
+use super::bundles::is_bundled;
 use super::large::{MemoryOwner, has_memory};
 use super::requests::RequestItem;
 use super::serving::ServingCoordinator;
@@ -154,7 +154,7 @@ fn admit_transfer(
 }
 
 fn queue(serving: &mut ServingCoordinator, item: RequestItem, action: Action, cx: &Context<'_>) {
-    if cx.shared.limits.bundles > 0 && fits_bundle(&action) {
+    if is_bundled(&action, cx) {
         serving.queue_for_bundle(item, action);
     } else {
         serving.backlog.push_back((item, action));

@@ -4,6 +4,8 @@
 //! which has its own bundles and its own window. All others share the common lane. A target that is only slow still
 //! gets bundles, because separate transactions cost it several times as much, and it would fall further behind.
 //!
+//! Clients combine items for all targets in one request, so its response does not wait for those of a late target.
+//!
 //! Within a lane, users take turns. Nothing here affects safety.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -106,6 +108,10 @@ impl Lanes {
             Lane::Common => true,
             Lane::Late(target) => self.standing(*target, cx) != Some(Standing::Full),
         })
+    }
+
+    pub(super) fn queued_in(&self, lane: Lane) -> usize {
+        self.queues.get(&lane).map_or(0, RoundRobin::len)
     }
 
     pub(super) fn queued(&self) -> usize {

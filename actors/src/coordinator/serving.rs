@@ -30,7 +30,7 @@ use drachma_protocol::time::{Moment, Span, Time};
 use smallvec::{SmallVec, smallvec};
 
 use super::asking::ask_first_groups;
-use super::bundles::CoordinatorBundles;
+use super::bundles::{CoordinatorBundles, is_bundled};
 use super::decisions::{AppliedDecision, AttemptKey, Decisions};
 use super::expiry::{EXPIRY_TIMEOUT, MAX_EXPIRY_ATTEMPTS};
 use super::intake;
@@ -157,8 +157,10 @@ impl ServingCoordinator {
         }
 
         match self.attach(id, waiter, &action) {
-            // A transfer only comes here if it has to wait.
-            AttachResult::No if action.transaction().is_none() => self.requests.defer(waiter, cx.effects),
+            // A transfer or a plain payment only comes here if it has to wait.
+            AttachResult::No if action.transaction().is_none() || is_bundled(&action, cx) => {
+                self.requests.defer(waiter, cx.effects);
+            }
             AttachResult::No => {}
             AttachResult::Waiting => return self.requests.defer(waiter, cx.effects),
             AttachResult::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),

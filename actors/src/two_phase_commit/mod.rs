@@ -219,7 +219,8 @@ pub struct TxnConfig {
     /// out when it probes.
     pub limit: usize,
     /// Coordinator: maximum number of transactions with one other group that are in progress, or decided but not
-    /// acknowledged. Further ones wait if the group responds; otherwise they get `Retry` or `Unavailable`.
+    /// acknowledged. Further ones wait if the group responds; otherwise they get `Retry` or `Unavailable`. Also the
+    /// maximum number of items that wait for the bundles of a late group.
     pub peer_limit: usize,
     /// Coordinator: maximum number of bundles that await their votes, and as many again for each late group. With 0
     /// there are none: every transfer is a transaction of its own, and both roles send and propose every step alone.

@@ -4,7 +4,7 @@ use drachma_protocol::message::bundle::{BUNDLES_PER_TARGET, BundleRefusal};
 use drachma_protocol::message::client::{Response, TransactionItem};
 use drachma_protocol::model::{Outcome, TransferResult, TxnName};
 
-use super::cluster::{Cluster, INSUFFICIENT_FUNDS, Leg, transaction};
+use super::cluster::{Cluster, INSUFFICIENT_FUNDS, Leg, response_with, transaction};
 use super::*;
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
@@ -28,6 +28,13 @@ fn take_items(cluster: &mut Cluster) -> Vec<TransactionItem> {
 
 fn take_results(cluster: &mut Cluster) -> Vec<TransferResult> {
     take_items(cluster).iter().map(|item| item.done.result).collect()
+}
+
+/// Takes the only response so far, and returns its results, including `Waiting`.
+fn take_first_results(cluster: &mut Cluster) -> Vec<TransferResult> {
+    let responses = std::mem::take(&mut cluster.responses);
+    let [Response::Transactions(done)] = &responses[..] else { panic!("{responses:?}") };
+    done.items.iter().map(|item| item.done.result).collect()
 }
 
 fn kinds(cluster: &Cluster, group: u16) -> Vec<&'static str> {
@@ -91,6 +98,35 @@ fn a_lost_group_holds_up_only_its_own_payments() {
     assert_eq!(late.len(), 11);
     assert!(late.iter().all(|result| !result.is_outcome()), "{late:?}");
     assert_eq!(cluster.in_doubt(), [0; 3], "the deadline frees the money at g2");
+}
+
+/// Clients combine payments for all groups, and send only a few commands at a time.
+#[test]
+fn no_response_waits_for_a_group_that_is_late_or_lost() {
+    let mut cluster = Cluster::new();
+    cluster.unreachable = Some(GroupId(3));
+    cluster.submit(1, vec![payment(1, &[(1, 201, 1)])]);
+    cluster.run(310);
+    assert_eq!(std::mem::take(&mut cluster.responses), [response_with(&[(0, TransferResult::Waiting)])]);
+
+    for number in 10..20 {
+        cluster.submit(1, vec![payment(number, &[(2, 202, 1)]), payment(100 + number, &[(3, 103, 1)])]);
+        cluster.run(10);
+        assert_eq!(take_first_results(&mut cluster), [TransferResult::Waiting, COMMITTED]);
+    }
+}
+
+#[test]
+fn no_response_waits_for_a_group_that_has_just_missed_a_vote() {
+    let mut cluster = Cluster::new();
+    cluster.unreachable = Some(GroupId(3));
+    cluster.submit(1, vec![payment(1, &[(1, 201, 1)]), payment(2, &[(1, 101, 1)])]);
+    cluster.run(100);
+    assert_eq!(take_first_results(&mut cluster), [TransferResult::Waiting, COMMITTED]);
+
+    cluster.submit(1, vec![payment(3, &[(2, 202, 1)]), payment(4, &[(3, 103, 1)])]);
+    cluster.run(10);
+    assert_eq!(take_first_results(&mut cluster), [TransferResult::Waiting, COMMITTED]);
 }
 
 fn serving_participant() -> Participant {
