@@ -19,7 +19,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::task::{coop, yield_now};
 use tokio::time::Instant;
 
-use crate::batcher::{Batchable, Batcher, Lane, execute_batched};
+use crate::batcher::{Batchable, Batcher, Groups, Lane, execute_batched};
 use crate::moves::Rerouter;
 use crate::race::first_completed;
 use crate::request::{AttemptResult, RetryLoop, TYPICAL_TRANSFER_BYTES, command, status};
@@ -78,11 +78,12 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
     // `execute_batch` is boxed, because its future is large, and a single transfer rarely needs it.
     let [transfer] = transfers else { return Box::pin(execute_batch(inner, transfers, deadline)).await };
     let ([home, target], routed_at) = inner.router.groups_of([transfer.debit, transfer.credit]);
-    let lane = home.zip(target).and_then(|(home, target)| Lane::of(home, [target]));
-    let Some(lane) = lane.filter(|lane| transfer.id != TransferId(0) && lane.is_open(inner)) else {
+    let groups = home.zip(target).and_then(|(home, target)| Groups::of(home, [target]));
+    let Some(groups) = groups.filter(|groups| transfer.id != TransferId(0) && groups.are_others_available(inner))
+    else {
         return Box::pin(execute_batch(inner, transfers, deadline)).await;
     };
-    match execute_batched(inner, lane, routed_at, *transfer, deadline).await {
+    match execute_batched(inner, Lane::of_transfer(groups), groups, routed_at, *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(execute_batch(inner, transfers, deadline)).await;
@@ -99,7 +100,7 @@ impl Batchable for Transfer {
     type Answer = Answer;
 
     fn kind(lane: Lane) -> CommandKind {
-        if lane.is_across() { CommandKind::TransfersAcrossAtOnce } else { CommandKind::TransfersAtOnce }
+        if lane.is_across { CommandKind::TransfersAcrossAtOnce } else { CommandKind::TransfersAtOnce }
     }
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {

@@ -6,8 +6,12 @@
 //! to larger commands. If even the quickest commands take long, further ones are sent at an even [`Pace`].
 //!
 //! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The
-//! command is sent once; transfers that end without an outcome continue separately. Requests across groups are
-//! collected for each set of groups, called a *lane*, so a group that is down delays only those that need it.
+//! command is sent once; transfers that end without an outcome continue separately.
+//!
+//! Requests that may share a command form a *lane*. Transfers and plain payments have two lanes for each home: within
+//! the group, and across groups. The coordinator bundles those, and responds without the ones whose other groups are
+//! late. It does not for other transactions, so these have a lane for each set of groups. Either way, a group that is
+//! down or slow delays only the requests that need it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -89,13 +93,48 @@ impl LaneTiming {
     }
 }
 
-/// A set of groups. Only requests that need the same groups are batched together.
+/// The groups that a request needs.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct Groups {
+    /// The group that gets the command.
+    home: GroupId,
+    /// Padded with `home`.
+    others: [GroupId; 2],
+}
+
+impl Groups {
+    /// `groups` may repeat. Returns `None` for more than three groups, because such requests are too rare to batch.
+    pub(crate) fn of(home: GroupId, groups: impl IntoIterator<Item = GroupId>) -> Option<Groups> {
+        let mut others = [home; 2];
+        for group in groups.into_iter().filter(|group| *group != home) {
+            // Take the first place that is still padding, or has this group already.
+            *others.iter_mut().find(|other| [home, group].contains(other))? = group;
+        }
+        others.sort_unstable();
+        Some(Groups { home, others })
+    }
+
+    pub(crate) fn is_across(self) -> bool {
+        self.others != [self.home; 2]
+    }
+
+    /// Whether all but the home seem available. If not, batching would only delay the request's own retries.
+    pub(crate) fn are_others_available(self, inner: &Inner) -> bool {
+        self.others.iter().all(|other| *other == self.home || !inner.router.is_unavailable(*other))
+    }
+
+    fn all(self) -> [GroupId; 3] {
+        [self.home, self.others[0], self.others[1]]
+    }
+}
+
+/// The requests that may share a command.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(crate) struct Lane {
-    /// The group that gets the command.
-    pub(crate) home: GroupId,
-    /// The other groups that the requests need, padded with `home`.
-    others: [GroupId; 2],
+    home: GroupId,
+    pub(crate) is_across: bool,
+    /// The other groups that all its requests need; `None` if they may differ.
+    others: Option<[GroupId; 2]>,
     work: Work,
 }
 
@@ -109,20 +148,11 @@ enum Work {
 }
 
 impl Lane {
-    /// The lane for requests that need these groups, which may repeat. Returns `None` for more than three groups,
-    /// because such requests are too rare to batch.
-    pub(crate) fn of(home: GroupId, groups: impl IntoIterator<Item = GroupId>) -> Option<Lane> {
-        let mut others = [home; 2];
-        for group in groups.into_iter().filter(|group| *group != home) {
-            // Take the first place that is still padding, or has this group already.
-            *others.iter_mut().find(|other| [home, group].contains(other))? = group;
-        }
-        others.sort_unstable();
-        Some(Lane { home, others, work: Work::New })
+    pub(crate) fn of_transfer(groups: Groups) -> Lane {
+        Lane { home: groups.home, is_across: groups.is_across(), others: None, work: Work::New }
     }
 
-    /// The lane of the same groups for the kind of work that a transaction does.
-    pub(crate) fn for_work_of(self, transaction: &Transaction) -> Lane {
+    pub(crate) fn of_transaction(groups: Groups, transaction: &Transaction) -> Lane {
         let work = if transaction.takes_memory() {
             Work::New
         } else if transaction.is_freeze() {
@@ -130,21 +160,9 @@ impl Lane {
         } else {
             Work::StoresNothing
         };
-        Lane { work, ..self }
-    }
-
-    /// Whether its requests need other groups than their home.
-    pub(crate) fn is_across(self) -> bool {
-        self.others != [self.home; 2]
-    }
-
-    /// Whether it can take requests. Those for an unavailable group would occupy it until their deadlines.
-    pub(crate) fn is_open(self, inner: &Inner) -> bool {
-        self.others.iter().all(|other| *other == self.home || !inner.router.is_unavailable(*other))
-    }
-
-    fn groups(self) -> [GroupId; 3] {
-        [self.home, self.others[0], self.others[1]]
+        let is_across = groups.is_across();
+        let others = (is_across && !transaction.is_plain_payment()).then_some(groups.others);
+        Lane { home: groups.home, is_across, others, work }
     }
 }
 
@@ -182,6 +200,7 @@ struct Queue<T: Batchable> {
 /// A request with its waiting caller.
 struct QueuedRequest<T: Batchable> {
     item: T,
+    groups: Groups,
     // The version of the map by which it was routed.
     routed_at: RoutingVersion,
     deadline: Option<Instant>,
@@ -285,7 +304,7 @@ struct SendPermit<T: Batchable> {
     /// The number of its requests.
     count: usize,
     sent: Instant,
-    /// Whether a node has executed the command. A refusal says nothing about the time to commit.
+    /// Whether a node has responded with a result. A refusal, or `Waiting`, says nothing about the time to commit.
     is_answered: bool,
     requests: Vec<QueuedRequest<T>>,
 }
@@ -341,16 +360,17 @@ impl<T: Batchable> SendPermit<T> {
         let latest_deadline =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
         let latest_deadline = latest_deadline.flatten();
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from(self.lane.groups()), latest_deadline)
-            .routed_by(&routed);
+        let mut needed = BTreeSet::new();
+        needed.extend(waiting.iter().flat_map(|waiting| waiting.groups.all()));
+        let mut retries = RetryLoop::new(&inner.router, group, needed, latest_deadline).routed_by(&routed);
         let attempt =
             retries.next_response(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
 
         let other_attempts = Arc::new(retries.take_other_attempts());
         let mut late = BTreeSet::new();
         if let AttemptResult::Answer(response) = &attempt {
-            self.is_answered = true;
             late.extend(response.waiting_indexes());
+            self.is_answered = late.len() < waiting.len();
             // Count this attempt as refused for now. `Attempts::reply` decides for each request, from its result,
             // whether the attempt may have had an effect.
             retries.count_refusal();
@@ -437,12 +457,13 @@ impl<T: Batchable> Drop for SendPermit<T> {
 pub(crate) async fn execute_batched<T: Batchable>(
     inner: &Arc<Inner>,
     lane: Lane,
+    groups: Groups,
     routed_at: RoutingVersion,
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, PriorAttempts) {
     let (caller, reply) = oneshot::channel();
-    let waiting = QueuedRequest { item: item.clone(), routed_at, deadline, caller };
+    let waiting = QueuedRequest { item: item.clone(), groups, routed_at, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
     match SendPermit::<T>::take(inner, lane) {
         // A single request needs no task.
@@ -464,7 +485,7 @@ pub(crate) async fn execute_batched<T: Batchable>(
         None => {
             let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
             (
-                Some(T::without_outcome(status(&inner.router, &lane.groups()), attempts)),
+                Some(T::without_outcome(status(&inner.router, &groups.all()), attempts)),
                 PriorAttempts { attempts, is_in_doubt: attempts > 0, waited_for: None },
             )
         }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::backoff::random;
 use crate::batch::join_all;
-use crate::batcher::{Batchable, Batcher, Lane, PriorAttempts, execute_batched};
+use crate::batcher::{Batchable, Batcher, Groups, Lane, PriorAttempts, execute_batched};
 use crate::maps;
 use crate::moves::{GroupError, Rerouter};
 use crate::request::{AttemptResult, RetryLoop};
@@ -67,7 +67,7 @@ impl Batchable for SmallTransaction {
     type Answer = TransactionAnswer;
 
     fn kind(lane: Lane) -> CommandKind {
-        if lane.is_across() { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce }
+        if lane.is_across { CommandKind::TransactionsAcrossAtOnce } else { CommandKind::TransactionsAtOnce }
     }
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {
@@ -115,11 +115,11 @@ pub(crate) async fn transact(
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL_TRANSACTION_BYTES
         && transaction.validation_error().is_none()
-        && let Some((lane, RoutingContext { routed_at, accounts })) = lane_of(inner, transaction)
+        && let Some((groups, RoutingContext { routed_at, accounts })) = groups_for_batching(inner, transaction)
     {
-        match execute_batched(inner, lane, routed_at, SmallTransaction { encoded: body.clone(), accounts }, deadline)
-            .await
-        {
+        let lane = Lane::of_transaction(groups, transaction);
+        let small = SmallTransaction { encoded: body.clone(), accounts };
+        match execute_batched(inner, lane, groups, routed_at, small, deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| default_replies(transaction, done.status));
                 return TransactionAnswer { replies, ..done };
@@ -141,13 +141,13 @@ pub(crate) fn subjects_of(reads: &[Operation]) -> impl Iterator<Item = Subject<'
     reads.iter().filter_map(|read| read.subjects()[0])
 }
 
-/// The lane in which a transaction can be combined with others, if there is one.
-fn lane_of(inner: &Inner, transaction: &Transaction) -> Option<(Lane, RoutingContext)> {
+/// The groups of a transaction, if it can be combined with others.
+fn groups_for_batching(inner: &Inner, transaction: &Transaction) -> Option<(Groups, RoutingContext)> {
     let route = route(inner, transaction.subjects());
-    let group = route.owner(transaction.subjects().next()?)?;
-    let lane = Lane::of(group, transaction.subjects().filter_map(|subject| route.owner(subject)))?;
-    let lane = lane.for_work_of(transaction);
-    (!lane.is_across() || (transaction.is_small() && lane.is_open(inner))).then_some((lane, route.routed))
+    let home = route.owner(transaction.subjects().next()?)?;
+    let groups = Groups::of(home, transaction.subjects().filter_map(|subject| route.owner(subject)))?;
+    let can_be_combined = !groups.is_across() || (transaction.is_small() && groups.are_others_available(inner));
+    can_be_combined.then_some((groups, route.routed))
 }
 
 /// Sends a transaction in a command of its own, after it was `sent` together with others.

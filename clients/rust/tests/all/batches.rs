@@ -334,16 +334,20 @@ async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn single_transfers_across_groups_are_combined_for_each_target() {
+async fn single_transfers_across_groups_are_combined_and_none_waits_for_a_lost_group() {
     let commands = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commands);
     let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |received| {
+        if received.command().kind == CommandKind::TransfersAcross {
+            return Reply::Working; // A transfer to g3 asks again.
+        }
         assert_eq!((received.request.group, received.command().kind), (GroupId(1), CommandKind::TransfersAcrossAtOnce));
         let credits: Vec<u128> = received.transfers().iter().map(|transfer| transfer.credit.0).collect();
-        assert!(credits.iter().all(|credit| *credit == credits[0]), "{credits:?}");
-        seen.lock().unwrap().push(credits.len());
-        // g3 is lost, so its transfers get no response.
-        if credits[0] == 201 { Reply::Working } else { committed() }
+        // g3 is lost, so the results of its transfers never follow.
+        let lost = (0..).zip(&credits).filter(|(_, credit)| **credit == 201);
+        let waiting = lost.map(|(index, _)| item(index, TransferResult::Waiting)).collect();
+        seen.lock().unwrap().push(credits);
+        Reply::Answer(transfers_response(waiting))
     })
     .await;
     let client = fake.client().await;
@@ -353,7 +357,9 @@ async fn single_transfers_across_groups_are_combined_for_each_target() {
     };
     let _waiting: Vec<_> = (1..=100).map(|id| pay(id, 201)).collect();
     for payment in (101..=200).map(|id| pay(id, 101)).collect::<Vec<_>>() {
-        assert_eq!(payment.await.unwrap().status, Status::Committed);
+        let answer = payment.await.unwrap();
+        assert_eq!((answer.status, answer.attempts), (Status::Committed, 1));
     }
-    assert!(commands.lock().unwrap().iter().any(|count| *count > 50), "{commands:?}");
+    let commands = commands.lock().unwrap();
+    assert!(commands.iter().any(|credits| credits.contains(&101) && credits.contains(&201)), "{commands:?}");
 }

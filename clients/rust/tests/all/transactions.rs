@@ -12,7 +12,8 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
-    Add, Key, Operation, Outcome, Put, Reason, Reply as Yielded, Transaction, TransferResult, VALUE_LIMIT, Value,
+    Add, Key, Operation, Outcome, Put, Reason, Reply as Yielded, Transaction, TransferResult, TxnName, VALUE_LIMIT,
+    Value,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
@@ -182,7 +183,34 @@ fn payment(id: u128, credits: &[u128]) -> Transaction {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_transactions_across_groups_are_combined_for_each_set_of_groups() {
+async fn payments_over_eight_groups_share_two_lanes_for_each_home() {
+    let counts: Arc<Mutex<Vec<u32>>> = Arc::default();
+    let seen = Arc::clone(&counts);
+    let one_node: &[u16] = &[1];
+    let fake = FakeCluster::start(&[one_node; 8], &[], move |received| {
+        seen.lock().unwrap().push(received.command().count);
+        transaction_reply(&received, COMMITTED, None)
+    })
+    .await;
+    let client = fake.client().await;
+    let mut callers = tokio::task::JoinSet::new();
+    for number in 0..1000 {
+        let client = client.clone();
+        let leg = Operation::Transfer(transfer(0, number % 8 * 100 + 1, number / 8 % 8 * 100 + 2));
+        let payment = transaction_of(vec![leg]).named(format!("payment-{number}").parse::<TxnName>().unwrap());
+        callers.spawn(async move { client.transact(&payment, None).await.status });
+    }
+    assert_eq!(callers.join_all().await, [Status::Committed; 1000]);
+
+    // An idle lane sends its first four payments at once, and then all others together.
+    let counts = counts.lock().unwrap();
+    assert_eq!(counts.iter().sum::<u32>(), 1000);
+    assert!(counts.iter().filter(|count| **count > 1).count() <= 16, "{counts:?}");
+    assert!(counts.len() <= 16 * 5, "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn transactions_that_fit_no_bundle_are_combined_for_each_set_of_groups() {
     let counts: Arc<Mutex<Vec<usize>>> = Arc::default();
     let seen = Arc::clone(&counts);
     let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[], move |received| {
