@@ -212,8 +212,8 @@ impl Requests {
     }
 
     /// Responds to the due requests with transactions that withhold a result, or to all of them if a group `is_silent`.
-    /// A client combines those that fit no bundle by their groups, but cannot know every moved account, so some may need
-    /// a group that is lost.
+    /// A client combines those that fit no bundle by their groups, but cannot know every moved account, so some may
+    /// need a group that is lost.
     ///
     /// The others are reviewed again after `interval`. They are only slow, and separate results would add to the load.
     pub(super) fn review(&mut self, now: Time, interval: Span, is_silent: bool, effects: &mut Effects) {
