@@ -281,7 +281,9 @@ fn groups_are_added_and_removed_under_load() {
     let output = cluster.run_cli(0, "group add g3 n3 n4 --witness n5 --dry-run");
     assert!(!output.contains("fewer voters"), "{output}");
     cluster.assert_cli(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
-    for part in ["2 of 6 shards would move", "from the last", "Machines: 1 now, 1 after", "UUIDs", "locality_bits"] {
+    for part in
+        ["2 of 6 shards would move", "from the last", "Machines: 1 now, 1 after", "plain payments", "locality_bits"]
+    {
         assert!(output.contains(part), "no `{part}` in:\n{output}");
     }
     // As if it had been interrupted after the bootstrap.

@@ -84,7 +84,7 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         output::table(&["payments", "on_busy_machines", "with_idle_cores", "gain"], &rows).trim_end()
     );
     if forecast.across_after >= MANY_ACROSS {
-        text += "\nhint: a transfer across groups costs several times as much. ";
+        text += "\nhint: raw transfers and holds cost several times as much across groups. ";
         text += &match layout {
             Layout::Hash(hash) => format!(
                 "Numbered accounts stay together if their ids differ only in the lowest `locality_bits` bits \

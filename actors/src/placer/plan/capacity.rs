@@ -11,42 +11,42 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, ShardId};
 
-/// The cost of an unbatched transfer across groups, relative to one within a group. Balancing also weighs shards by it.
+// Each cost is that of a payment across two groups, relative to the same payment within one. A third group adds half of
+// it again. Machine costs come from `drachma-bench scale`, and thread costs are fitted to `bench/payments.sh ceiling`.
+
+/// A plain payment, which has only a name and transfers. It joins a bundle, so other groups only post their sides.
+const COST_OF_PLAIN_PAYMENTS: Cost = Cost { machine: 1.5, thread: 1.8 };
+/// Any other named payment, which is a transaction of its own in every group.
+const COST_OF_OTHER_PAYMENTS: Cost = Cost { machine: 3.4, thread: 4.1 };
+/// An unbatched raw transfer. It joins a bundle too, but the ratio is higher, because it needs so little work within a
+/// group. Balancing also weighs shards by it.
 pub const COST_OF_SINGLES: f64 = 2.8;
-// Like the one above, these are the column "cost across" of `drachma-bench scale`.
+/// A raw transfer in a large batch.
 const COST_OF_BATCHES: f64 = 3.6;
-const COST_OF_HOLDS: f64 = 5.0;
-const COST_OF_NAMED: f64 = 4.1;
-// The cost of HTTP itself is the same wherever the accounts are.
-const COST_OVER_HTTP: f64 = 3.4;
-// These are fitted to `bench/payments.sh ceiling`, with `PAYMENT=home` and `PAYMENT=uuid`.
-const THREAD_COST_WITH_HOME: f64 = 4.8;
-const THREAD_COST_OF_PLAIN_NAMES: f64 = 4.1;
 
 /// The kinds of payments, the most common first. See docs/reference/performance.md#several-groups for their costs.
-pub const KINDS: [WorkloadKind; 6] = [
-    WorkloadKind {
-        name: "HTTP, plain names such as UUIDs",
-        machine_cost: COST_OVER_HTTP,
-        thread_cost: THREAD_COST_OF_PLAIN_NAMES,
-        has_hashed_home: true,
-    },
-    WorkloadKind::with_home("HTTP, names that end in the payer", COST_OVER_HTTP),
-    WorkloadKind::with_home("Rust client, names that end in the payer", COST_OF_NAMED),
+pub const KINDS: [WorkloadKind; 4] = [
+    WorkloadKind::named("plain payments", COST_OF_PLAIN_PAYMENTS),
+    WorkloadKind::named("with holds, conditions or keys", COST_OF_OTHER_PAYMENTS),
     WorkloadKind::raw("single raw transfers", COST_OF_SINGLES),
     WorkloadKind::raw("large raw batches", COST_OF_BATCHES),
-    WorkloadKind::raw("raw holds and other transactions", COST_OF_HOLDS),
 ];
+
+/// The processor time of a payment across two groups, relative to that within one, under full load.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Cost {
+    /// For whole nodes.
+    machine: f64,
+    /// For the busiest threads of the groups.
+    thread: f64,
+}
 
 /// A kind of payment between two accounts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkloadKind {
     /// Its name in the output.
     pub name: &'static str,
-    /// The nodes' processor time for a payment across two groups, relative to that within one, under full load.
-    machine_cost: f64,
-    /// The same for the busiest threads of the groups.
-    thread_cost: f64,
+    cost: Cost,
     /// Whether it also needs the group that the hash of its name gives.
     has_hashed_home: bool,
 }
@@ -61,13 +61,13 @@ pub struct ThroughputGain {
 }
 
 impl WorkloadKind {
-    const fn with_home(name: &'static str, machine_cost: f64) -> WorkloadKind {
-        WorkloadKind { name, machine_cost, thread_cost: THREAD_COST_WITH_HOME, has_hashed_home: false }
+    const fn named(name: &'static str, cost: Cost) -> WorkloadKind {
+        WorkloadKind { name, cost, has_hashed_home: true }
     }
 
     /// Raw requests have been measured only for whole nodes, so that cost stands in for the thread's.
     const fn raw(name: &'static str, cost: f64) -> WorkloadKind {
-        WorkloadKind { name, machine_cost: cost, thread_cost: cost, has_hashed_home: false }
+        WorkloadKind { name, cost: Cost { machine: cost, thread: cost }, has_hashed_home: false }
     }
 
     /// The gain from moving shards. `now` and `after` have the group of each shard, and `machines` has the group of
@@ -81,10 +81,10 @@ impl WorkloadKind {
     ) -> ThroughputGain {
         let now = self.load(traffic, now);
         let after = self.load(traffic, after);
-        let busiest_machine = |load: &GroupTraffic| load.busiest_machine(self.machine_cost, machines);
+        let busiest_machine = |load: &GroupTraffic| load.busiest_machine(self.cost.machine, machines);
         ThroughputGain {
             on_busy_machines: busiest_machine(&now) / busiest_machine(&after),
-            with_idle_cores: after.capacity(self.thread_cost) / now.capacity(self.thread_cost),
+            with_idle_cores: after.capacity(self.cost.thread) / now.capacity(self.cost.thread),
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn a_group_on_the_same_machine_adds_a_thread_but_no_processor() {
-        let kind = WorkloadKind { name: "", machine_cost: 2.0, thread_cost: 4.0, has_hashed_home: false };
+        let kind = WorkloadKind { name: "", cost: Cost { machine: 2.0, thread: 4.0 }, has_hashed_home: false };
         let local = sampled((0..12).map(|shard| (shard, shard)));
         let shared = vec![vec![GroupId(1), GroupId(2)]];
         let separate = vec![vec![GroupId(1)], vec![GroupId(2)]];
@@ -250,6 +250,16 @@ mod tests {
             assert!((gain.on_busy_machines - on_busy_machines).abs() < 1e-9, "{machines:?}: {gain:?}");
             assert!((gain.with_idle_cores - with_idle_cores).abs() < 1e-9, "{machines:?}: {gain:?}");
         }
+    }
+
+    #[test]
+    fn three_groups_carry_more_plain_payments_than_one_but_fewer_holds() {
+        let machines = [1, 2, 3].map(|group| vec![GroupId(group)]);
+        let gain = |cost| WorkloadKind::named("", cost).gain(&Traffic::Random, &owners(1), &owners(3), &machines);
+        let plain = gain(COST_OF_PLAIN_PAYMENTS);
+        assert!(plain.on_busy_machines > 1.1 && plain.with_idle_cores > 1.1, "{plain:?}");
+        let other = gain(COST_OF_OTHER_PAYMENTS);
+        assert!(other.on_busy_machines < 1.0 && other.with_idle_cores < 1.0, "{other:?}");
     }
 
     #[test]
