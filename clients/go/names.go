@@ -17,7 +17,7 @@ var validName = regexp.MustCompile(
 	`^([\w+/~-]|` + bracketedUUID + `)([\w.:=+/~-]|` + bracketedUUID + `)*` + optionalHome + `$`)
 
 // WithHome forms a name that says its home, such as "order-4711@978:customer:alice": its outcome is recorded in the group
-// of that account, wherever the account moves. With several groups that makes a payment cheaper. Choose the payer.
+// of that account, wherever the account moves. Most applications do not need this.
 //
 // The ledger is given by its number. The account is a name, or a raw account below 2^96, such as "~42".
 //

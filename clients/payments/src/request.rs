@@ -89,8 +89,8 @@ impl AccountRef {
 }
 
 /// A name that has an explicit home, such as `order-4711@978:customer:alice`: its outcome is recorded in the group of
-/// that account, wherever the account moves. Choose the payer. `ledger` is the ledger's number; a raw account ignores
-/// it.
+/// that account, wherever the account moves. Most applications do not need this. `ledger` is the ledger's number; a raw
+/// account ignores it.
 ///
 /// The home is part of the name: the result differs from `name` itself, and from `name` with any other home. Use the
 /// same text to retry, look up and cancel.

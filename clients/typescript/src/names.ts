@@ -8,7 +8,7 @@ const NAME = new RegExp(`^(?![.:=])([\\w.:=+/~-]|${BRACKETED_UUID})+${OPTIONAL_H
 
 /**
  * A name that says its home, such as `order-4711@978:customer:alice`: its outcome is recorded in the group of that
- * account, wherever the account moves. With several groups that makes a payment cheaper. Choose the payer.
+ * account, wherever the account moves. Most applications do not need this.
  *
  * The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and cancel.
  *

@@ -49,8 +49,7 @@
 //! # Costs
 //!
 //! A payment takes one request, once its ledgers are cached. A sweep first reads the account. A capture or release
-//! first reads the hold's record, and a reversal also the earlier reversals, but normally from the nearest replica. With
-//! several groups, [`with_home`] lets most payments involve one group fewer.
+//! first reads the hold's record, and a reversal also the earlier reversals, but normally from the nearest replica.
 
 mod accounts;
 mod calendars;

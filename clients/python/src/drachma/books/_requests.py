@@ -62,8 +62,8 @@ def checked_name(name: str, field: str = "name") -> str:
 def with_home(name: str, ledger: int, account: str) -> str:
     """A name that says its home, such as `order-4711@978:customer:alice`. Raises `Refused` if it is not valid.
 
-    Its outcome is recorded in the group of that account, wherever the account moves. With several groups that makes a
-    payment cheaper. Choose the payer: by its name, or a raw account such as `~42`. `ledger` is the ledger's number.
+    Its outcome is recorded in the group of that account, wherever the account moves. Most applications do not need
+    this. `account` is a name, or a raw account such as `~42`. `ledger` is the ledger's number.
 
     The result is another name than `name`, and than `name` with another home. Use the same text to retry, look up and
     cancel.
