@@ -104,8 +104,8 @@ pub(super) struct AccountHistories<'a> {
     call_times: BTreeMap<TransferId, CallTimes>,
     /// The transfers of the first request under each name. Those of its rivals differ only in their amounts.
     legs: BTreeMap<TransferId, &'a [Leg]>,
-    /// The names that have lost so many races that they may leave new money in a source. The checker `payments` still
-    /// compares their amounts with what they have read.
+    /// The payments that have used up their [`STRICT_ATTEMPTS`], and so may leave new money in a source. The checker
+    /// `payments` still compares their amounts with what they have read.
     relaxed: BTreeSet<TransferId>,
     stages: BTreeMap<AccountId, Vec<Stage>>,
     records: Vec<(Record, CallTimes)>,
