@@ -10,6 +10,7 @@
 # These two counts differ, too: the same code took 37 system calls on one occasion and 47 on another. The baseline is from the
 # costlier one. Before you change it, run the commit that wrote it beside yours.
 # The parts `sealed` are those of `--bench sealed`: what TLS adds to one hop. The parts `front` are those of bench/front.sh.
+# The part `stages` reports times, so it is not run here: `cargo bench --workspace --bench cost -- stages`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

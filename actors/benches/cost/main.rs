@@ -2,11 +2,14 @@
 //!
 //! `cargo bench -p drachma-actors` prints the time per transfer in each part. With a part and a number of rounds it
 //! runs only that, so that a profiler can count instructions: subtract those of N rounds from those of 2N.
+//!
+//! The part [`stages`] prints a table instead: the serial time, log commands and log bytes of an ordinary payment.
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "only the roles have no clock")]
 
 mod cluster;
 mod named;
+mod stages;
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -211,7 +214,7 @@ fn append(rounds: usize) -> usize {
 
 /// Everything that a group does for its clients.
 fn group(rounds: usize, commands: usize, transfers: usize) -> usize {
-    let mut cluster = Cluster::new(vec![GROUP]);
+    let mut cluster = Cluster::new(&genesis());
     let mut source = TransferSource::new();
     for _ in 0..rounds {
         cluster.request(GROUP, RoleKind::Leader, (0..commands).map(|_| source.command(transfers)));
@@ -222,7 +225,7 @@ fn group(rounds: usize, commands: usize, transfers: usize) -> usize {
 
 /// Two groups that commit transactions, each of which compares and writes a key in both.
 fn transactions(rounds: usize) -> usize {
-    let mut cluster = Cluster::new(vec![GROUP, OTHER]);
+    let mut cluster = Cluster::new(&genesis_of(GROUP, 2));
     let map = genesis_of(GROUP, 2).map;
     let key_of = |group, number: u64| {
         let mut names = (0..).map(|part: u64| Key::new(format!("{part}-{number}")).expect("it is short"));
@@ -250,7 +253,7 @@ fn transactions(rounds: usize) -> usize {
 /// an account.
 fn holds_across(rounds: usize) -> usize {
     const TOGETHER: usize = 128;
-    let mut cluster = Cluster::new(vec![GROUP, OTHER]);
+    let mut cluster = Cluster::new(&genesis_of(GROUP, 2));
     for round in 0..rounds {
         let hold = |number: usize| {
             let [debit, credit] = [1, ACCOUNTS + 1].map(|first| AccountId((first + 2 * number as u64).into()));
@@ -295,10 +298,13 @@ const BENCHMARKS: &[Benchmark] = &[
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     let rounds = arguments.get(1).map(|rounds| rounds.parse().expect("the second argument is a number of rounds"));
-    let wanted = |(name, ..): &&Benchmark| arguments.first().is_none_or(|wanted| wanted == name);
-    for (name, usual, part) in BENCHMARKS.iter().filter(wanted) {
+    let is_wanted = |name: &str| arguments.first().is_none_or(|wanted| wanted == name);
+    for (name, usual, part) in BENCHMARKS.iter().filter(|(name, ..)| is_wanted(name)) {
         let begin = Instant::now();
         let transfers = part(rounds.unwrap_or(*usual));
         println!("{name:14} {:8.1} ns a transfer", begin.elapsed().as_nanos() as f64 / transfers as f64);
+    }
+    if is_wanted("stages") {
+        stages::print(rounds.unwrap_or(stages::ROUNDS));
     }
 }
