@@ -12,7 +12,7 @@ use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::Encode;
 use smallvec::SmallVec;
 
-use super::lanes::{Lane, QueuedItem};
+use super::lanes::{Lane, QueuedItem, Tried};
 use super::requests::RequestItem;
 use crate::two_phase_commit::role::Context;
 
@@ -34,8 +34,7 @@ pub(super) struct SentItem {
     /// `None` once its client no longer waits.
     pub(super) request: Option<RequestItem>,
     pub(super) action: Action,
-    /// See [`QueuedItem::was_refused`].
-    pub(super) was_refused: bool,
+    pub(super) tried: Tried,
     targets: Groups,
 }
 
@@ -82,7 +81,7 @@ impl BundleBuilder {
     pub(super) fn push(
         &mut self,
         txn: TxnId,
-        QueuedItem { request, action, was_refused }: QueuedItem,
+        QueuedItem { request, action, tried }: QueuedItem,
         groups: &[GroupId],
         by: &Grant,
         deadline: Time,
@@ -97,8 +96,13 @@ impl BundleBuilder {
         }
         self.for_home.push(&action, by);
         self.groups.extend_from_slice(groups);
-        self.items.push(SentItem { request: Some(request), action, was_refused, targets });
+        self.items.push(SentItem { request: Some(request), action, tried, targets });
         self.until = Some(self.until.map_or(deadline, |until| until.min(deadline)));
+    }
+
+    /// Leaves out the parts of some targets, so that their items cannot commit.
+    pub(super) fn leave_out(&mut self, is_left_out: impl Fn(GroupId) -> bool) {
+        self.for_targets.retain(|target, _| !is_left_out(*target));
     }
 
     /// The bundle, whose votes are overdue after `patience`.
@@ -167,8 +171,9 @@ impl RunningBundle {
         self.items.iter().filter(|item| !self.has_all_votes(item)).filter_map(|item| item.request)
     }
 
+    /// Whether all of an item's targets that were asked have voted.
     fn has_all_votes(&self, item: &SentItem) -> bool {
-        item.targets.iter().all(|target| self.parts[target].vote.is_some())
+        item.targets.iter().filter_map(|target| self.parts.get(target)).all(|part| part.vote.is_some())
     }
 
     /// A target's part, if its vote is still wanted.

@@ -35,7 +35,7 @@ use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::Encode;
 
 use super::bundle_builder::{BundleBuilder, RunningBundle, SentItem, sides_of};
-use super::lanes::{Lane, Lanes, QueuedItem, Standing};
+use super::lanes::{Lane, Lanes, QueuedItem, Standing, Tried};
 use super::requests::RequestItem;
 use super::serving::ServingCoordinator;
 use crate::role::{Event, Timer};
@@ -137,7 +137,7 @@ impl ServingCoordinator {
 
     /// Queues an action that [fits a bundle](fits_bundle).
     pub(super) fn queue_for_bundle(&mut self, request: RequestItem, action: Action) {
-        self.bundles.lanes.push(Lane::Common, QueuedItem { request, action, was_refused: false }, &self.requests);
+        self.bundles.lanes.push(Lane::Common, QueuedItem { request, action, tried: Tried::Never }, &self.requests);
     }
 
     /// Begins as many bundles as the lanes have room for.
@@ -174,15 +174,23 @@ impl ServingCoordinator {
                 self.backlog.push_back((item.request, item.action));
                 continue;
             };
+            let is_first_try = lane == Lane::Common && item.tried == Tried::Never;
             match self.bundles.lanes.worst_of(&groups, cx) {
                 // It also limits what a lost group may tie up, and finds the outcome of a retry without any vote.
                 Some((Standing::Lost, _)) => self.backlog.push_back((item.request, item.action)),
-                Some((_, target)) if Lane::Late(target) != lane => self.queue_for_late_target(target, item, cx),
+                Some((standing, target))
+                    if Lane::Late(target) != lane && !(is_first_try && standing.is_overdue(target, cx)) =>
+                {
+                    self.queue_for_late_target(target, item, cx);
+                }
                 _ => {
                     let by = self.requests.grant(item.request);
                     builder.push(txn, item, &groups, by, deadline, cx.shared.me.group);
                 }
             }
+        }
+        if lane == Lane::Common {
+            builder.leave_out(|target| self.bundles.lanes.standing(target, cx).is_some());
         }
         builder
     }
@@ -210,7 +218,11 @@ impl ServingCoordinator {
             self.count_part(*target, cx.now + cx.shared.probe_after);
             cx.send(*target, None, TxnMessage::Bundle(part.bundle.clone()));
         }
+        let needs_votes = !running.parts.is_empty();
         self.bundles.running.insert(number, running);
+        if !needs_votes {
+            self.propose_bundle_decision(number, cx);
+        }
     }
 
     /// Counts a part that a target has not ended. It is probed at `due` unless it is heard until then.
@@ -301,7 +313,10 @@ impl ServingCoordinator {
         let worst = self.bundles.lanes.worst_of(&missing, cx);
         running.lane = worst.map_or(running.lane, |(_, target)| Lane::Late(target));
         running.check_at = cx.now + cx.shared.inquire_after.max(Span(1));
+        let is_overdue = worst.is_some_and(|(standing, target)| standing.is_overdue(target, cx));
+        let may_hide_outcome = is_overdue && running.items.iter().any(|item| item.tried == Tried::Never);
         holds_up_others
+            || may_hide_outcome
             || running.items.iter().any(|item| item.request.is_none())
             || worst.is_some_and(|(standing, _)| standing == Standing::Lost)
     }
@@ -322,7 +337,7 @@ impl ServingCoordinator {
     pub(super) fn on_bundle_decided(&mut self, decided: DecidedBundle, cx: &mut Context<'_>) {
         let Some(items) = self.end_bundle(decided.ballot, decided.number, decided.ends, cx) else { return };
         assert_eq!(items.len(), decided.verdicts.len(), "each item has a verdict");
-        for (SentItem { request, action, was_refused, .. }, verdict) in items.into_iter().zip(decided.verdicts) {
+        for (SentItem { request, action, tried, .. }, verdict) in items.into_iter().zip(decided.verdicts) {
             let Some(request) = request else { continue };
             match verdict {
                 ItemVerdict::Answer { result, replayed, decision } => {
@@ -334,8 +349,8 @@ impl ServingCoordinator {
                 }
                 // Often only the bundle's own reservations were in the way, as when a payer sends more payments than it
                 // can afford. The next bundle follows the end, and settles those at a fraction of an attempt's cost.
-                ItemVerdict::Later if !was_refused && !planted!(Bug::LaterLeavesAtOnce) => {
-                    let item = QueuedItem { request, action, was_refused: true };
+                ItemVerdict::Later if tried != Tried::Refused && !planted!(Bug::LaterLeavesAtOnce) => {
+                    let item = QueuedItem { request, action, tried: Tried::Refused };
                     self.bundles.lanes.push(Lane::Common, item, &self.requests);
                 }
                 // The bundle has taken the place of the first attempt.
@@ -343,7 +358,8 @@ impl ServingCoordinator {
                 ItemVerdict::InProgress => self.backlog.push_back((request, action)),
                 ItemVerdict::Unanswered => {
                     self.requests.defer(request, cx.effects);
-                    self.bundles.lanes.push(Lane::Common, QueuedItem { request, action, was_refused }, &self.requests);
+                    let item = QueuedItem { request, action, tried: tried.max(Tried::Unanswered) };
+                    self.bundles.lanes.push(Lane::Common, item, &self.requests);
                 }
             }
         }

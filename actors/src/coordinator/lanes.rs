@@ -4,6 +4,9 @@
 //! which has its own bundles and its own window. All others share the common lane. A target that is only slow still
 //! gets bundles, because separate transactions cost it several times as much, and it would fall further behind.
 //!
+//! A target may be stuck for long, and a retry must get its stored outcome all the same. So before an item waits for an
+//! *overdue* target, it takes one common bundle, in which that target is not asked, and the home looks up its id.
+//!
 //! Clients combine items for all targets in one request, so its response does not wait for those of a late target.
 //!
 //! Within a lane, users take turns. Nothing here affects safety.
@@ -41,13 +44,30 @@ pub(super) enum Standing {
     Lost,
 }
 
+impl Standing {
+    /// Whether the target's next votes may be far off.
+    pub(super) fn is_overdue(self, target: GroupId, cx: &Context<'_>) -> bool {
+        self >= Standing::Slow(cx.shared.inquiry_wait(target, 1))
+    }
+}
+
 /// A client's transfer or payment that waits for a bundle.
 #[derive(Clone, Debug)]
 pub(super) struct QueuedItem {
     pub(super) request: RequestItem,
     pub(super) action: Action,
-    /// Whether it would have had to wait in an earlier bundle.
-    pub(super) was_refused: bool,
+    pub(super) tried: Tried,
+}
+
+/// How far an item has got in earlier bundles.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Tried {
+    /// It was in none, so its id may have an outcome.
+    Never,
+    /// It has lacked a vote.
+    Unanswered,
+    /// It would have had to wait.
+    Refused,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,7 +141,8 @@ impl Lanes {
 
 /// The targets.
 impl Lanes {
-    fn standing(&self, group: GroupId, cx: &Context<'_>) -> Option<Standing> {
+    /// `None` if the group may use the common lane.
+    pub(super) fn standing(&self, group: GroupId, cx: &Context<'_>) -> Option<Standing> {
         let Target { unended, latency, is_late } = self.targets.get(&group).copied().unwrap_or_default();
         let latency = latency.unwrap_or_default();
         let is_full = unended >= BUNDLES_PER_TARGET;

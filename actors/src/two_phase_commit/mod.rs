@@ -152,9 +152,10 @@
 //! bundle holds back its target's watermark, and the home takes fresh timestamps. So a cut has all of an item or none
 //! of it, and a finished statement gains no row. Reads of a target's accounts wait from the vote to the end.
 //!
-//! **It terminates.** The coordinator stops waiting for a target when that holds up other items, when it is lost, or
-//! when a client's deadline has passed. A full target refuses at once. Late targets get bundles of their own
-//! (`coordinator/lanes.rs`). Probes replace lost bundles and ends, and a target in doubt repeats its votes.
+//! **It terminates.** The coordinator stops waiting for a target when that holds up other items or the answer to a
+//! retry, when it is lost, or when a client's deadline has passed. A full target refuses at once. Late targets get
+//! bundles of their own (`coordinator/lanes.rs`). Probes replace lost bundles and ends, and a target in doubt repeats
+//! its votes.
 //!
 //! # Step batches
 //!

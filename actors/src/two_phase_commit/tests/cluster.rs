@@ -35,6 +35,8 @@ pub(super) struct Cluster {
     pub(super) ledgers: BTreeMap<GroupId, Ledger>,
     /// A group that receives no messages.
     pub(super) unreachable: Option<GroupId>,
+    /// A group that responds to probes, but applies nothing.
+    pub(super) stuck: Option<GroupId>,
     last_id: u128,
     pub(super) logged: Vec<(GroupId, Command)>,
     /// The messages with their receivers.
@@ -107,7 +109,9 @@ impl Cluster {
                     self.inputs.entry(leader(to.group.0, to.role)).or_default().push(input);
                 }
             }
-            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
+            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. }
+                if self.stuck != Some(from.group) =>
+            {
                 self.logged.extend(commands.iter().map(|command| (from.group, command.clone())));
                 let events = self.apply(from.group, EntryContent::Commands(commands));
                 for role in ROLES {

@@ -100,6 +100,30 @@ fn a_lost_group_holds_up_only_its_own_payments() {
     assert_eq!(cluster.in_doubt(), [0; 3], "the deadline frees the money at g2");
 }
 
+#[test]
+fn a_retry_gets_its_outcome_although_a_target_is_stuck() {
+    let mut cluster = Cluster::new();
+    let paid = || vec![payment(1, &[(101, 201, 1)])];
+    cluster.submit(1, paid());
+    cluster.run(20);
+    assert_eq!(take_results(&mut cluster), [COMMITTED]);
+
+    // The first retry finds out that the target is stuck, and the second one does not ask it.
+    cluster.stuck = Some(GroupId(3));
+    for millis in [400, 10] {
+        cluster.submit(1, paid());
+        cluster.run(millis);
+        assert_eq!(take_results(&mut cluster), [COMMITTED]);
+    }
+
+    // A new payment waits for the target, and is not decided again and again.
+    cluster.logged.clear();
+    cluster.submit(1, vec![payment(2, &[(102, 202, 1)])]);
+    cluster.run(1000);
+    assert_eq!(take_results(&mut cluster), []);
+    assert_eq!(kinds(&cluster, 1).iter().filter(|kind| **kind == "BundleDecide").count(), 1);
+}
+
 /// Clients combine payments for all groups, and send only a few commands at a time.
 #[test]
 fn no_response_waits_for_a_group_that_is_late_or_lost() {
