@@ -5,13 +5,15 @@
 
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{
-    Grant, IdRecord, LIST_LIMIT, ListPage, ListedRows, OPERATIONS_LIMIT, Outcome, Permission, PostedTransfer,
+    Grant, IdRecord, LIST_LIMIT, ListPage, ListedRows, OPERATIONS_LIMIT, Operation, Outcome, PLAIN_TRANSFERS_LIMIT,
+    Permission, PostedTransfer, Record, Transfer,
 };
-use drachma_protocol::wire::codec::{Decode, Encode};
+use drachma_protocol::wire::codec::{Decode, Encode, from_slice};
 
 use super::cursor::encode_cursor;
 use crate::access::AccessCheck;
 use crate::history::outcomes::{OutcomeRow, StoredOutcome};
+use crate::history::records;
 use crate::lsm::attribute_index::{Indexed, SEARCH_BUDGET, within_budget};
 use crate::lsm::row_log::RowLog;
 use crate::state::LedgerView;
@@ -107,11 +109,11 @@ pub(super) fn all(
         None => {
             let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
             let next = page.add(view.state.history.outcomes(), from, |at, (txn, row), row_budget| {
-                if row.answers_lookups(*txn, at, row_owners) {
-                    records_for_outcome(view, *txn, row, row_budget)
-                } else {
-                    Vec::new()
+                if !row.answers_lookups(*txn, at, row_owners) {
+                    return Vec::new();
                 }
+                records_for_payment(view, *txn, at, row, row_budget)
+                    .unwrap_or_else(|| records_for_outcome(view, *txn, row, row_budget))
             });
             next.map(|position| position * 2 + 1)
         }
@@ -123,14 +125,43 @@ pub(super) fn all(
     ListPage { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(encode_cursor), by: Vec::new() }
 }
 
+/// A record for each transfer of a payment that has committed, wherever it was posted. The targets of a bundle keep
+/// nothing under the payment's id, so only its home can list them. `None` unless a bundle could have carried it.
+fn records_for_payment(
+    view: LedgerView<'_>,
+    txn: TxnId,
+    position: u64,
+    row: &OutcomeRow,
+    row_budget: &mut usize,
+) -> Option<Vec<IdRecord>> {
+    if !txn.first.is_name_home() || row.outcome != Outcome::Committed {
+        return None;
+    }
+    let encoded = within_budget(row_budget, || records::read_encoded(&view.state.history, position, row))??;
+    let Record { operations, .. } = from_slice(&encoded).ok()?;
+    if !(1..=PLAIN_TRANSFERS_LIMIT).contains(&operations.len()) {
+        return None;
+    }
+    let record_for_operation = |(index, operation): (u32, Operation)| match operation {
+        Operation::Transfer(transfer) if transfer.id == TransferId(0) => {
+            let transfer = Transfer { id: txn.posting_id(index as usize), ..transfer };
+            Some(IdRecord { transfer: Some(transfer), ..record_without_transfer(txn, row) })
+        }
+        _ => None,
+    };
+    operations.into_iter().map(record_for_operation).collect()
+}
+
+fn record_without_transfer(txn: TxnId, row: &OutcomeRow) -> IdRecord {
+    let OutcomeRow { outcome, blame, within: transaction, is_reversal, .. } = *row;
+    let at = row.at.date;
+    IdRecord { txn, outcome, at, transfer: None, state: None, blame, transaction, is_reversal, is_imported: false }
+}
+
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_budget: &mut usize) -> Vec<IdRecord> {
-    let outcome = row.outcome;
-    let at = row.at.date;
-    let OutcomeRow { blame, within: transaction, is_reversal, .. } = *row;
-    let alone =
-        IdRecord { txn, outcome, at, transfer: None, state: None, blame, transaction, is_reversal, is_imported: false };
-    if outcome != Outcome::Committed {
+    let alone = record_without_transfer(txn, row);
+    if row.outcome != Outcome::Committed {
         return vec![alone];
     }
     if let Some(pending) = view.pending(txn) {
@@ -156,7 +187,7 @@ fn records_for_outcome(view: LedgerView<'_>, txn: TxnId, row: &OutcomeRow, row_b
         // Compare the transaction, too: another one may have derived the same id for a posting.
         let is_own = TxnId::from(&posted.transfer) == txn && posted.transaction == row.within;
         if posted.transaction == Some(txn) || is_own {
-            records.push(IdRecord { is_reversal, ..record_for_posting(txn, &posted) });
+            records.push(IdRecord { is_reversal: row.is_reversal, ..record_for_posting(txn, &posted) });
         }
         if posted.transaction.is_none() {
             break;

@@ -9,11 +9,13 @@ use drachma_protocol::message::cut::CompletenessRequest;
 use drachma_protocol::message::moves::MoveCommand;
 use drachma_protocol::message::step_batch::batch_steps;
 use drachma_protocol::model::{
-    Balance, BalanceCondition, Condition, Operation, Rejection, RejectionCause, Reply, TxnName, UserRole,
+    Balance, BalanceCondition, Condition, List, ListOf, ListedRows, Operation, Rejection, RejectionCause, Reply,
+    TxnName, UserRole,
 };
 use drachma_protocol::wire::codec::Nothing;
 
 use super::keys::{CrossGroupTxn, pair, pay, transaction_of, when};
+use super::lists::{ALL, listed};
 use super::moving::{MoveDriver, S0, move_shard, reloaded};
 use super::names::{map, named, user};
 use super::phases::create_hold;
@@ -190,6 +192,18 @@ fn the_home_decides_each_raw_transfer_on_its_own_side_and_the_vote() {
     g2.end_bundle(id(1, 1), &decided);
     assert_eq!((g2.balance(11), g2.balance(12), g2.in_doubt()), (14, 10, 0));
     assert_eq!([0, 1].map(|at| outcome(&g2, &all[at])), [Some(Outcome::Committed), None]);
+}
+
+#[test]
+fn the_home_lists_all_transfers_of_a_payment_under_its_id() {
+    let item = payment(1, &[pay(11, 12, 3), pay(1, 13, 2)]);
+    let (mut g1, mut g2) = pair();
+    run(&mut g1, &mut g2, 1, std::slice::from_ref(&item));
+    let txn = item.txn(&map());
+    let page = listed(&g1, List { of: ListOf::Id(txn.id), ..ALL }).unwrap();
+    let ListedRows::Recorded(records) = page.rows else { panic!("{page:?}") };
+    let found: Vec<_> = records.iter().filter_map(|record| record.transfer).map(|it| (it.id, it.amount)).collect();
+    assert_eq!(found, [(txn.posting_id(0), 3), (txn.posting_id(1), 2)]);
 }
 
 #[test]
