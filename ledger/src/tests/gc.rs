@@ -141,8 +141,13 @@ fn move_shard(shard: ShardId, from: &mut Pair, to: &mut Pair) {
 fn transfer(id: u128) -> Transfer {
     let (debit, credit, amount) =
         [(1, 2, 1), (2, 1, 1), (101, 102, 1), (102, 101, 1), (101, 1, 1), (1, 101, 1), (102, 101, 0)][id as usize % 7];
-    // With user data, the rows outweigh the fixed size of these small files.
-    Transfer { user_data_128: 1 << 64, user_data_64: 1 << 32, ..move_money(id, debit, credit, amount) }
+    // With user data that does not compress, the rows outweigh the fixed size of these small files.
+    let noise = xxhash_rust::xxh3::xxh3_128(&id.to_le_bytes());
+    Transfer {
+        user_data_128: noise,
+        user_data_64: noise.wrapping_mul(noise) as u64,
+        ..move_money(id, debit, credit, amount)
+    }
 }
 
 /// g1 with transfers, transactions, rejections and recorded balances in s0 and s2; and an empty g2.
@@ -201,8 +206,7 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     let before = g2.file_bytes();
     g1.order(S2, MoveAction::Cancel(Nothing {}));
     g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, generation: ShardGeneration(0) }));
-    // Packed rows are small beside the index of a file, which stays.
-    assert!(g2.file_bytes() < before * 2 / 3, "{} of {before} bytes stay", g2.file_bytes());
+    assert!(g2.file_bytes() < before / 2, "{} of {before} bytes stay", g2.file_bytes());
     let list =
         |pair: &Pair| listed(&pair.collected, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
     let rows = list(&g1);

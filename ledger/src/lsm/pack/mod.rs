@@ -13,6 +13,9 @@
 //!   a row, and no derivation from another module. The packer's choices are not part of the format, and may improve.
 //! - The packer unpacks its result, and uses [`Packing::Plain`] if that differs.
 //! - Every read compares the unpacked page with its checksum. If they differ, the page is a hole.
+//!
+//! The checksums have no key, so they find damage and faulty builds. They cannot stop someone who can write to the data
+//! directory from replacing a page together with its checksums.
 
 mod columns;
 mod entries;
