@@ -53,7 +53,7 @@ impl Cluster {
             let start = LeaderStart { ballot: parse::round(1), members: None, capacity: Capacity::default() };
             cluster.apply(group, EntryContent::LeaderStart(start));
             for me in ROLES.map(|role| leader(number, role)) {
-                cluster.roles.insert(me, role(TxnConfig { limit: 100, peer_limit: 100, bundles: 4, ..config(me) }));
+                cluster.roles.insert(me, role(TxnConfig { limit: 1000, peer_limit: 100, bundles: 4, ..config(me) }));
                 cluster.queue_input(me, "serve ballot=1");
             }
         }
@@ -76,13 +76,17 @@ impl Cluster {
 
     /// Sends one command with these transactions.
     pub(super) fn submit(&mut self, group: u16, all: Vec<Transaction>) {
+        self.submit_as(Grant::UNRESTRICTED, group, all);
+    }
+
+    pub(super) fn submit_as(&mut self, by: Grant, group: u16, all: Vec<Transaction>) {
         let kind = CommandKind::TransactionsAcrossAtOnce;
         let count = all.len() as u32;
         let body = to_vec(&all).into();
         let deadline = Span::from_millis(2000);
         let command = ClientCommand { kind, deadline, epoch: Epoch(1), count, body };
         let request = Request { group: GroupId(group), call: Call::Command(command) };
-        let input = Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED };
+        let input = Input::Request { origin: Origin::default(), request, by };
         self.inputs.entry(leader(group, RoleKind::Coordinator)).or_default().push(input);
     }
 

@@ -1,8 +1,8 @@
 //! Tests bundles of plain payments in a [`Cluster`].
 
-use drachma_protocol::message::bundle::{BUNDLES_PER_TARGET, BundleRefusal};
+use drachma_protocol::message::bundle::{BUNDLE_BYTES, BUNDLES_PER_TARGET, BundleRefusal, ITEM_BYTES};
 use drachma_protocol::message::client::{Response, TransactionItem};
-use drachma_protocol::model::{Outcome, TransferResult, TxnName};
+use drachma_protocol::model::{Outcome, TransferResult, TxnName, UserRole};
 
 use super::cluster::{Cluster, INSUFFICIENT_FUNDS, Leg, response_with, transaction};
 use super::*;
@@ -151,6 +151,40 @@ fn no_response_waits_for_a_group_that_has_just_missed_a_vote() {
     cluster.submit(1, vec![payment(3, &[(2, 202, 1)]), payment(4, &[(3, 103, 1)])]);
     cluster.run(10);
     assert_eq!(take_first_results(&mut cluster), [TransferResult::Waiting, COMMITTED]);
+}
+
+/// A payment of one leg with a note of this many bytes.
+fn payment_with_note(number: u32, bytes: usize) -> Transaction {
+    let mut payment = payment(number, &[(1, 101, 1)]);
+    payment.naming.as_mut().expect("a name").note = vec![0; bytes].into();
+    payment
+}
+
+#[test]
+fn bundles_are_bounded_and_users_take_turns_in_them() {
+    let mut cluster = Cluster::new();
+    let poster = |name: &str| Grant::new(name.parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
+    cluster.submit_as(poster("greedy"), 1, (0..300).map(|number| payment_with_note(number, 1500)).collect());
+    cluster.submit_as(poster("modest"), 1, vec![payment(300, &[(2, 102, 1)])]);
+    cluster.run(4);
+
+    let decisions = cluster.logged.iter().filter_map(|(_, command)| match command {
+        Command::BundleDecide(decide) => Some(decide),
+        _ => None,
+    });
+    let decisions: Vec<_> = decisions.collect();
+    assert_eq!(decisions.len(), 2);
+    assert!(decisions.iter().all(|decide| decide.body.len() <= BUNDLE_BYTES));
+    assert_eq!(decisions[0].by.of(1), &poster("modest"), "the later user is second in the first bundle");
+}
+
+#[test]
+fn a_long_payment_is_no_item() {
+    let mut cluster = Cluster::new();
+    cluster.submit(1, vec![payment_with_note(1, ITEM_BYTES)]);
+    cluster.run(20);
+    assert_eq!(take_results(&mut cluster), [COMMITTED]);
+    assert!(!kinds(&cluster, 2).contains(&"Bundle"));
 }
 
 fn serving_participant() -> Participant {
