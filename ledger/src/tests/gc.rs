@@ -201,12 +201,18 @@ fn a_shard_that_leaves_and_returns_gives_its_space_back_and_keeps_its_ids_and_li
 #[test]
 fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     let (mut g1, mut g2) = groups();
+    copy(S0, &mut g1, &mut g2);
+    let needed = g2.file_bytes();
+
+    let (mut g1, mut g2) = groups();
     let cancelled = copy(S2, &mut g1, &mut g2);
     let running = copy(S0, &mut g1, &mut g2);
-    let before = g2.file_bytes();
+    let wasted = g2.file_bytes() - needed;
     g1.order(S2, MoveAction::Cancel(Nothing {}));
     g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, generation: ShardGeneration(0) }));
-    assert!(g2.file_bytes() < before / 2, "{} of {before} bytes stay", g2.file_bytes());
+    let left = g2.file_bytes().saturating_sub(needed);
+    // The emptied files remain, with their fixed size.
+    assert!(left < wasted / 2, "{left} of {wasted} bytes stay");
     let list =
         |pair: &Pair| listed(&pair.collected, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
     let rows = list(&g1);
