@@ -73,8 +73,7 @@ fn a_transaction_that_is_refused_or_waits_leaves_the_rest_of_its_bundle_alone() 
 fn plain_payments_end_alike_in_bundles_and_beside_them() {
     let bounds = Options { bundles: true, end_at_once: true, ..Options::of(ModelName::Bundles) };
     assert_good(&check(ModelName::Bundles, &Options { commands: 2, ..bounds.clone() }));
-    let locked = Options { commands: 1, cancels: 0, lost: false, locked_account: true, ..bounds };
-    assert_good(&check(ModelName::Bundles, &locked));
+    assert_good(&check(ModelName::Bundles, &Options { commands: 2, locked_account: true, ..bounds }));
 }
 
 #[test]

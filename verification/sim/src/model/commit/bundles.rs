@@ -239,9 +239,10 @@ pub(super) fn sometimes_of_payments(bounds: &Options) -> Vec<Sometimes<CommitMod
             state.is_cancelled_while_held()
         }))
         .needs("--cancels 1", bounds.cancels > 0),
-        commands(Sometimes::new("a payment continues as an attempt", |_, state: &State| {
+        Sometimes::new("a payment continues as an attempt", |_, state: &State| {
             !state.groups[0].applied.ledger.view().coordinated().is_empty()
-        }))
+        })
+        .needs("--commands 2", bounds.commands > 1)
         .needs("--locked-account", bounds.locked_account),
         Sometimes::new("a bundle is decided without a lost group", |_, state: &State| {
             let answers =
