@@ -7,7 +7,7 @@
 
 mod old_copies;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 
 use bytes::Bytes;
@@ -143,7 +143,9 @@ impl DisasterDrills {
         self.copies.take_if_due(now, cluster);
         let swarm = ctx.swarm;
         let is_due = self.due.is_some_and(|due| due <= now);
-        let is_in_doubt = is_due && has_votes_in_doubt(ctx, cluster);
+        let aims_at_bundles = self.left % 2 == 1;
+        let is_in_doubt =
+            is_due && (has_votes_in_doubt(ctx, cluster) || (aims_at_bundles && has_unfinished_commit(cluster)));
         let has_begun = swarm.shape.groups.iter().all(|(group, _)| !chosen(cluster, *group).is_empty());
         let time_left = ctx.heals_at().saturating_sub(now);
         let mut rng = self.rng.fork();
@@ -462,6 +464,13 @@ fn has_votes_in_doubt(ctx: &Context<'_>, cluster: &Cluster) -> bool {
     let voting = cluster.replicas().filter(|(_, ledger, _)| ledger.timeline().watermark() != ledger.timeline().next());
     let mut groups = voting.map(|(.., group)| group);
     ctx.swarm.shape.groups.len() == 1 || groups.next().is_some_and(|first| groups.any(|group| group != first))
+}
+
+/// Whether a home has committed a part of a bundle that its target still holds. Only the target is then in doubt.
+fn has_unfinished_commit(cluster: &Cluster) -> bool {
+    let votes = cluster.replicas().flat_map(|(_, ledger, _)| ledger.bundles().votes());
+    let open: BTreeSet<_> = votes.map(|vote| vote.id).collect();
+    cluster.replicas().flat_map(|(_, ledger, _)| ledger.bundles().ends()).any(|end| open.contains(&end.id))
 }
 
 /// The replica of a group on a node. A disk that has lost something without knowing it is left out: a recovery cannot
