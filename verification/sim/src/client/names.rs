@@ -130,7 +130,7 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
     let period = now / PERIOD;
     let recent = period.saturating_sub(rng.below(3));
     let kind = pick(rng, &[NameUse::Payment, NameUse::Hold, NameUse::Cancelled]);
-    let transactions = match rng.below(100) {
+    let transactions = match rng.below(130) {
         0..35 => {
             let name = if rng.chance(50) {
                 fresh_name(rng)
@@ -158,7 +158,9 @@ pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
                 confirmed: true,
             });
         }
-        _ => return try_name_squatting(client, now, &shared_name(kind, period + 1), history),
+        92..100 => return try_name_squatting(client, now, &shared_name(kind, period + 1), history),
+        // Several at once, so that they share a bundle and compete for money in it.
+        _ => (0..between(rng, 1, 4)).map(|_| plain_payment(rng, period)).collect(),
     };
     for transaction in transactions {
         assert_eq!(transaction.validation_error(), None, "clients draw valid transactions");
@@ -213,6 +215,15 @@ fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
         refund: None,
         guards: 0,
     })
+}
+
+/// A payment with nothing but transfers, as a bundle takes it. Some have a shared name.
+fn plain_payment(rng: &mut Rng, period: u64) -> Transaction {
+    let name = if rng.chance(15) { shared_name(NameUse::Payment, period) } else { fresh_name(rng) };
+    let guarded = account(GUARDED).0.id;
+    let mut plain = Transaction { conditions: Vec::new(), labels: Vec::new(), ..payment(rng, &name) };
+    plain.operations.retain(|operation| matches!(operation, Operation::Transfer(leg) if leg.debit != guarded));
+    plain
 }
 
 /// Reserves an amount of the guarded account, under an id that follows from the name.
