@@ -118,7 +118,6 @@ fn the_command_line_says_the_reason_and_ends_with_1() {
     }
     let mut expected = before;
     expected.get_mut(&G1).unwrap().ids += 4;
-    expected.get_mut(&G2).unwrap().ids += 1; // It had voted yes on the transfer across groups.
     assert_eq!(cluster.quiescent_state(), expected);
     cluster.assert_unharmed();
 }
