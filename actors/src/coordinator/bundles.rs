@@ -196,10 +196,11 @@ impl ServingCoordinator {
     }
 
     /// Moves an item to the lane of a late target, and lets the response to its request leave without it. Its client
-    /// then sends more, so the lane needs a limit, or it would use up the capacity for the other groups.
+    /// then sends more, so the lane needs a limit, or it would use up the capacity for the other groups. A
+    /// client that waits for all results limits itself.
     fn queue_for_late_target(&mut self, target: GroupId, item: QueuedItem, cx: &mut Context<'_>) {
         let lane = Lane::Late(target);
-        if self.bundles.lanes.queued_in(lane) >= cx.shared.limits.per_peer {
+        if !self.requests.is_awaited(item.request) && self.bundles.lanes.queued_in(lane) >= cx.shared.limits.per_peer {
             return self.requests.finish(item.request, &TransferResult::Retry.into(), cx.effects);
         }
         self.requests.defer(item.request, cx.effects);

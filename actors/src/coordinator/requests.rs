@@ -155,6 +155,12 @@ impl Requests {
         self.open.get(&waiter.request).is_some_and(|open| open.response_mode == ResponseMode::Single)
     }
 
+    /// Whether the response to the request of a transfer waits for all results.
+    pub(super) fn is_awaited(&self, waiter: RequestItem) -> bool {
+        let mode = self.open.get(&waiter.request).map(|open| open.response_mode);
+        matches!(mode, Some(ResponseMode::Single | ResponseMode::Whole))
+    }
+
     /// Whether the request of a transfer still lacks a result.
     pub(super) fn is_open(&self, waiter: RequestItem) -> bool {
         self.open.contains_key(&waiter.request)

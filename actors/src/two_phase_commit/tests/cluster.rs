@@ -4,6 +4,7 @@ use drachma_ledger::Ledger;
 use drachma_protocol::message::client::{Response, TransactionItem, TransactionsDone};
 use drachma_protocol::message::command::{Capacity, EntryContent, LeaderStart};
 use drachma_protocol::model::{Outcome, Transfer, TransferResult};
+use drachma_protocol::wire::codec::Encode;
 
 use super::*;
 
@@ -80,7 +81,11 @@ impl Cluster {
     }
 
     pub(super) fn submit_as(&mut self, by: Grant, group: u16, all: Vec<Transaction>) {
-        let kind = CommandKind::TransactionsAcrossAtOnce;
+        self.send(by, group, CommandKind::TransactionsAcrossAtOnce, all);
+    }
+
+    /// Sends a command with these transactions or transfers.
+    pub(super) fn send(&mut self, by: Grant, group: u16, kind: CommandKind, all: Vec<impl Encode>) {
         let count = all.len() as u32;
         let body = to_vec(&all).into();
         let deadline = Span::from_millis(2000);

@@ -2,7 +2,7 @@
 
 use drachma_protocol::message::bundle::{BUNDLE_BYTES, BUNDLES_PER_TARGET, BundleRefusal, ITEM_BYTES};
 use drachma_protocol::message::client::{Response, TransactionItem};
-use drachma_protocol::model::{Outcome, TransferResult, TxnName, UserRole};
+use drachma_protocol::model::{Outcome, Transfer, TransferResult, TxnName, UserRole};
 
 use super::cluster::{Cluster, INSUFFICIENT_FUNDS, Leg, response_with, transaction};
 use super::*;
@@ -151,6 +151,32 @@ fn no_response_waits_for_a_group_that_has_just_missed_a_vote() {
     cluster.submit(1, vec![payment(3, &[(2, 202, 1)]), payment(4, &[(3, 103, 1)])]);
     cluster.run(10);
     assert_eq!(take_first_results(&mut cluster), [TransferResult::Waiting, COMMITTED]);
+}
+
+#[test]
+fn only_clients_that_do_not_wait_are_limited_in_the_lane_of_a_stuck_group() {
+    let with_stuck_group = || {
+        let mut cluster = Cluster::new();
+        cluster.stuck = Some(GroupId(3));
+        cluster.submit(1, vec![payment(0, &[(1, 201, 1)])]);
+        cluster.run(400);
+        cluster.responses.clear();
+        cluster
+    };
+    let mut cluster = with_stuck_group();
+    cluster.submit(1, (1..=150).map(|number| payment(number, &[(1, 201, 1)])).collect());
+    cluster.run(20);
+    assert_eq!(take_results(&mut cluster), [TransferResult::Retry; 50], "the lane takes 100");
+
+    let mut cluster = with_stuck_group();
+    let pattern =
+        Transfer { debit: AccountId(1), credit: AccountId(201), amount: 1, ledger: 1, code: 1, ..Transfer::default() };
+    let batch = (1..=150).map(|id| Transfer { id: TransferId(id), ..pattern }).collect();
+    cluster.send(Grant::UNRESTRICTED, 1, CommandKind::TransfersAcross, batch);
+    cluster.run(2500);
+    let Some(Response::Transfers(done)) = cluster.responses.last() else { panic!("{:?}", cluster.responses) };
+    assert_eq!(done.items.len(), 150);
+    assert!(done.items.iter().all(|item| item.result != TransferResult::Retry), "{done:?}");
 }
 
 /// A payment of one leg with a note of this many bytes.
