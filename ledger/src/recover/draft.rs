@@ -12,7 +12,6 @@ use drachma_protocol::model::{
     OutcomeChange, PendingRef, PendingState, PendingTransfer, PlaceHold, Posting, PostingKind, Record, Sides,
     Transaction, Transfer, Transition, UserName, Value,
 };
-use drachma_protocol::planted::planted;
 use drachma_protocol::stream::rank;
 use drachma_protocol::time::Moment;
 use drachma_protocol::wire::codec::to_vec;
@@ -231,7 +230,7 @@ impl DraftTransaction {
     /// postings. So each of them names the others.
     pub(super) fn witnesses(&self) -> Vec<AccountId> {
         let mut accounts: Vec<_> = self.accounts().chain(self.decided_ids().map(|id| id.first)).collect();
-        if self.txn.first.is_name_home() && !planted!(Bug::RecoverAsksOnlyRows) {
+        if self.txn.first.is_name_home() {
             accounts.push(self.txn.first);
             let recorded = self.recorded_postings().unwrap_or_default();
             accounts.extend(recorded.iter().flat_map(|transfer| [transfer.debit, transfer.credit]));

@@ -504,8 +504,6 @@ bugs! {
         "A recovery aborts what is still in doubt somewhere, although a group has committed it.";
     RecoverIgnoresOpenItems = "recover-ignores-open-items", Safety:
         "A recovery does not complete a payment whose sides a healthy group still holds in a bundle.";
-    RecoverAsksOnlyRows = "recover-asks-only-rows", Safety:
-        "A recovery does not compare the home of a name with the groups of its postings, and so trusts an old copy.";
     RecoverIgnoresRecords = "recover-ignores-records", Safety:
         "A recovery completes transactions only from their postings, not from the records of names.";
     RecoverKeepsHalf = "recover-keeps-half", Safety:

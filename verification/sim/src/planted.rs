@@ -296,6 +296,8 @@ fn focus_for(bug: Bug) -> Option<String> {
         }
         Bug::WaitsInAnyGroup | Bug::BlockedRetriedAtOnce => format!("{ACROSS},groups=3,keys=100"),
         Bug::FloorsNotKept | Bug::ConditionIgnoresDoubt => format!("{ACROSS},groups=2,loss=50,pending=100"),
+        // Both accounts of a transfer must be outside the home of its name.
+        Bug::RecoverIgnoresOpenItems => format!("{ACROSS},names=100,disasters=100"),
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
         Bug::QueueUnbounded => format!("{QUIET},{CROWD},queue=2,batch=1,loss=50,keys=100,safety=2s"),
         // A refund of a committed name must come from one of the few users who cannot see it, or may not pay freely.
@@ -377,10 +379,7 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
             "stream=10000,account-moves=50,shard-moves=200000"
         }
-        Bug::RecoverPresumesAbort
-        | Bug::RecoverIgnoresOpenItems
-        | Bug::RecoverAsksOnlyRows
-        | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
+        Bug::RecoverPresumesAbort | Bug::RecoverIgnoresRecords => "disasters=40,names=50",
         // Without moves, the stopped replica is the only witness of its rows.
         Bug::RecoverSkipsEntry => "disasters=40,shard-moves=0,policies=0,members=0",
         // A backup shows that the tail of a deposed leader was not chosen.

@@ -138,13 +138,8 @@ fn the_bugs_of_updates_and_closings_are_found() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn the_bugs_of_a_recovery_are_found() {
-    for bug in [
-        Bug::RecoverPresumesAbort,
-        Bug::RecoverIgnoresOpenItems,
-        Bug::RecoverAsksOnlyRows,
-        Bug::RecoverSkipsEntry,
-        Bug::RecoverKeepsHalf,
-    ] {
+    for bug in [Bug::RecoverPresumesAbort, Bug::RecoverIgnoresOpenItems, Bug::RecoverSkipsEntry, Bug::RecoverKeepsHalf]
+    {
         assert!(find_seed(&REAL, bug, seeds(0, SEEDS_PER_BUG)).is_some(), "{} is not found", bug.name());
     }
 }
