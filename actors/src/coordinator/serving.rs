@@ -330,7 +330,11 @@ impl ServingCoordinator {
         let Some(txn) = self.txns.get(&id) else { return };
         let is_expiry = matches!(txn.action, Action::Expire(_));
         let is_over = ended.cause() == AbortCause::Busy || ended.given_up;
-        if is_over && (txn.is_ordered || ended.votes.contains(&Some(VoteKind::Blocked))) {
+        let was_blocked = txn.is_ordered || ended.votes.contains(&Some(VoteKind::Blocked));
+        // The home may have the outcome, and ordered attempts would never get past such a group to find it.
+        let is_dead_end = ended.votes.contains(&Some(VoteKind::AlreadyCommitted))
+            || txn.others().any(|group| cx.shared.leaders.unavailable(group));
+        if is_over && was_blocked && !is_dead_end {
             if self.contended.len() >= cx.shared.limits.in_progress {
                 self.contended.pop_first();
             }
