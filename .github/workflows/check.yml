@@ -27,6 +27,9 @@ jobs:
           rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
           rustup default "$version"
       - uses: Swatinem/rust-cache@v2
+      - uses: actions/setup-node@v4
+        with:
+          node-version-file: clients/typescript/package.json
       - uses: taiki-e/install-action@v2
         with:
           tool: mdbook@0.5.2,cargo-deny@0.19.0

@@ -36,6 +36,9 @@ jobs:
           rustup default "$version"
           sudo apt-get update
           sudo apt-get install --yes --no-install-recommends wrk python3-venv
+      - uses: actions/setup-node@v4
+        with:
+          node-version-file: clients/typescript/package.json
       - name: Build
         run: deploy/packages/build.sh | tee "$RUNNER_TEMP/log"
       # Installing the Debian package needs root.

@@ -63,11 +63,11 @@ def typescript(project: Path, sources: list[str]) -> list[list[str | Path]]:
     (project / "node_modules").mkdir()
     (project / "node_modules/drachma").symlink_to(TYPESCRIPT)
     (project / "node_modules/@types").symlink_to(TYPESCRIPT / "node_modules/@types")
-    options = {"rootDir": ".", "outDir": ".", "declaration": False}
+    options = {"rootDir": "."}
     config = {"extends": str(TYPESCRIPT / "test/tsconfig.json"), "compilerOptions": options, "include": ["*.mts"]}
     (project / "tsconfig.json").write_text(json.dumps(config | {"exclude": []}))
     run(TYPESCRIPT / "node_modules/.bin/tsc", cwd=project)
-    return [["node", file.with_suffix(".mjs")] for file in files]
+    return [["node", file] for file in files]
 
 
 def go_module(project: Path) -> None:

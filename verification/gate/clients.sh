@@ -6,7 +6,7 @@
 export PYTEST_ADDOPTS="${PYTEST_ADDOPTS:-} -rfEs"
 
 step_typescript() {
-  command -v npm >/dev/null || skip "there is no npm (Debian: apt-get install nodejs npm)"
+  command -v npm >/dev/null || skip "there is no npm (install Node.js 26)"
   clients/generate.py --check typescript
   (cd clients/typescript && npm ci --no-audit --no-fund --silent && npm test --silent)
 }
@@ -56,7 +56,7 @@ step_openapi() {
 step_console() {
   local browser
   browser=$(command -v chromium || command -v google-chrome) && command -v node >/dev/null ||
-    skip "there is no chromium or no node (Debian: apt-get install chromium nodejs)"
+    skip "there is no chromium or no node (install Chromium and Node.js 26)"
   build_optimised
   node tests/console/run.mjs "$drachma" "$browser"
   node tests/console/reports.mjs "$drachma" "$browser"

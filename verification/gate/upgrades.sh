@@ -26,7 +26,7 @@ step_upgrade() {
 
 # A cluster's whole life, on separate hosts.
 step_life() {
-  command -v npm >/dev/null || skip "there is no npm (Debian: apt-get install nodejs npm)"
+  command -v npm >/dev/null || skip "there is no npm (install Node.js 26)"
   (cd clients/typescript && npm ci --no-audit --no-fund --silent)
   build_upgradable
   tests/hosts/life.sh "$work/upgradable/drachma"

@@ -24,9 +24,8 @@ fi
 # Within their packages, these two find the client under its name.
 if command -v npm >/dev/null; then
   cp "$drivers/driver.ts" clients/typescript/driver.mts
-  (cd clients/typescript && npm ci --no-audit --no-fund --silent &&
-    node_modules/.bin/tsc --noCheck --module nodenext --target es2022 driver.mts)
-  launcher typescript node "$PWD/clients/typescript/driver.mjs"
+  (cd clients/typescript && npm ci --no-audit --no-fund --silent)
+  launcher typescript node "$PWD/clients/typescript/driver.mts"
 fi
 
 if command -v go >/dev/null; then

@@ -317,11 +317,10 @@ function after(ms: number, signal: AbortSignal | undefined, act: () => void): ()
 
 /** Waits for a time, until the signal aborts, or until the lease gets a slot. */
 async function sleep(ms: number, signal: AbortSignal | undefined, lease?: Lease): Promise<void> {
-  let stop = () => {};
-  await new Promise<void>((resolve) => {
-    stop = after(ms, signal, () => resolve());
-    if (lease) lease.wake = resolve;
-  });
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const stop = after(ms, signal, () => resolve());
+  if (lease) lease.wake = resolve;
+  await promise;
   // Only the request that has set a timer may clear it.
   stop();
 }
