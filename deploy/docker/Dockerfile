@@ -6,7 +6,7 @@
 # deploy/packages/build.sh does that, and replaces the stage `licences` to add those of the dependencies.
 
 # Needs cargo and a C compiler.
-ARG BUILD_IMAGE=rust:1.95-slim-trixie
+ARG BUILD_IMAGE=rust:1.100-slim-trixie
 # Needs bash, coreutils, setpriv, and a C library at least as new as the one that the binary was built with.
 # Without apt-get, it also needs curl, openssl and the public CAs.
 ARG BASE_IMAGE=debian:trixie-slim

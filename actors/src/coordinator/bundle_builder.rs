@@ -17,7 +17,7 @@ use super::requests::RequestItem;
 use crate::two_phase_commit::role::Context;
 
 /// A few groups, usually those of one transfer.
-type Groups = SmallVec<[GroupId; 4]>;
+type Groups = SmallVec<GroupId, 4>;
 
 /// The group of each side of an action, as in [`BundleDecide::groups`]. `None` unless its id is here, each account has
 /// an owner, and one of them is another group.

@@ -22,7 +22,7 @@ use crate::two_phase_commit::{label, summarise};
 pub(super) type AttemptKey = (TxnId, Attempt);
 
 /// The other groups of a transaction.
-pub(super) type Groups = SmallVec<[GroupId; 8]>;
+pub(super) type Groups = SmallVec<GroupId, 8>;
 
 /// Maximum number of transactions in one `Forget`.
 const FORGET_BATCH: usize = 256;
@@ -33,7 +33,7 @@ const FORGET_DELAY: Span = Span::from_millis(100);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Decisions {
     // An id has several only after conflicts, which leave it free.
-    open: DenseMap<TxnId, SmallVec<[OpenDecision; 1]>>,
+    open: DenseMap<TxnId, SmallVec<OpenDecision, 1>>,
     ended: Vec<AttemptKey>,
     ended_bundles: Vec<BundleId>,
     forget_at: Option<Time>,

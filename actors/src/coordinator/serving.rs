@@ -27,7 +27,7 @@ use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Moment, Span, Time};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::asking::ask_first_groups;
 use super::bundles::{CoordinatorBundles, is_bundled};
@@ -76,7 +76,7 @@ pub struct ServingCoordinator {
 }
 
 /// The requests that wait for one transaction.
-pub(super) type Waiters = SmallVec<[RequestItem; 1]>;
+pub(super) type Waiters = SmallVec<RequestItem, 1>;
 
 /// The undecided transactions.
 pub(super) type Txns = DenseMap<TxnId, Box<Txn>>;
@@ -169,7 +169,7 @@ impl ServingCoordinator {
         if let Some(group) = self.peers.first_at_limit(participants.others(), cx.shared.limits.per_peer) {
             return self.queue_request(group, waiter, action, cx);
         }
-        self.open(id, action, participants, smallvec![waiter], cx);
+        self.open(id, action, participants, SmallVec::from([waiter]), cx);
     }
 
     /// Begins the first attempt at a new transaction.

@@ -13,7 +13,7 @@ use drachma_protocol::message::txn::{Inquire, Vote, VoteKind};
 use drachma_protocol::model::{Operation, OperationReply, REPLIES_LIMIT, Reason, Reply};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Moment, Time};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::large::reserve_reply_memory;
 use super::serving::ServingCoordinator;
@@ -28,10 +28,10 @@ pub(super) struct AttemptState {
     pub(super) attempt: Attempt,
     /// Whether the `Begin` is applied and took effect.
     pub(super) begun: bool,
-    pub(super) votes: SmallVec<[Option<VoteKind>; 3]>,
+    pub(super) votes: SmallVec<Option<VoteKind>, 3>,
     /// For an ordered attempt: the group whose vote it awaits, and those that it has not asked, the highest first.
     pub(super) turn: Option<GroupId>,
-    pub(super) unasked: SmallVec<[GroupId; 4]>,
+    pub(super) unasked: SmallVec<GroupId, 4>,
     /// The latest date and the greatest timestamp in the votes.
     pub(super) at: Moment,
     /// The replies from participants that have voted yes.
@@ -63,7 +63,7 @@ impl AttemptState {
         AttemptState {
             attempt,
             begun: false,
-            votes: smallvec![None; participants],
+            votes: std::iter::repeat_n(None, participants).collect(),
             turn: None,
             unasked: SmallVec::new(),
             at: Moment::default(),

@@ -138,7 +138,7 @@ impl AccountEffect {
 
 /// The effects of an operation on this group's accounts, one for each account.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct AccountEffects(SmallVec<[AccountEffect; 2]>);
+pub(crate) struct AccountEffects(SmallVec<AccountEffect, 2>);
 
 impl AccountEffects {
     /// Scanning this many effects is cheaper than a lookup in an index.

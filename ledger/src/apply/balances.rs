@@ -17,7 +17,7 @@ use crate::users::Stamp;
 /// The changes of one operation or transaction to accounts that store their balances.
 #[derive(Default)]
 pub(super) struct BalanceLegs {
-    legs: SmallVec<[Leg; 2]>,
+    legs: SmallVec<Leg, 2>,
     /// `None` for a separate transfer.
     transaction: Option<TxnId>,
 }

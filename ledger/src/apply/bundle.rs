@@ -60,7 +60,7 @@ pub(super) struct BundleResolution {
 
 /// The user of each of a bundle's grants.
 #[derive(Clone)]
-pub(super) struct Users(SmallVec<[UserNumber; 4]>);
+pub(super) struct Users(SmallVec<UserNumber, 4>);
 
 impl Users {
     pub(super) fn new(state: &mut LedgerState, grants: &[Grant]) -> Users {
@@ -93,9 +93,9 @@ impl From<AccessError> for BundleRefusal {
 
 /// Loads the rows of accounts into the CPU cache together, so that the misses overlap.
 pub(super) fn warm_accounts(state: &LedgerState, accounts: impl Iterator<Item = AccountId>) {
-    let mut ids = SmallVec::<[AccountId; LOOKAHEAD]>::new();
+    let mut ids = SmallVec::<AccountId, LOOKAHEAD>::new();
     ids.extend(accounts.take(2 * LOOKAHEAD));
-    let mut places = SmallVec::<[AccountRef; LOOKAHEAD]>::new();
+    let mut places = SmallVec::<AccountRef, LOOKAHEAD>::new();
     places.extend(state.shards.likely_rows(&ids).flatten());
     state.admission.prefetch(&state.shards, &places);
 }
@@ -272,10 +272,10 @@ impl BundleResolution {
 }
 
 fn warm_held(state: &LedgerState, items: &[HeldItem]) {
-    let mut places = SmallVec::<[AccountRef; LOOKAHEAD]>::new();
+    let mut places = SmallVec::<AccountRef, LOOKAHEAD>::new();
     places.extend(items.iter().flat_map(|item| &item.legs).flat_map(|leg| leg.places()).take(2 * LOOKAHEAD));
     state.admission.prefetch(&state.shards, &places);
-    let mut raw = SmallVec::<[_; LOOKAHEAD]>::new();
+    let mut raw = SmallVec::<_, LOOKAHEAD>::new();
     raw.extend(items.iter().filter(|item| !item.is_payment).map(|item| item.txn));
     state.history.posted().warm_for_insert(&raw);
 }

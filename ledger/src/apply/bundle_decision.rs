@@ -76,7 +76,7 @@ struct Votes {
     objection: Option<ItemRow>,
     latest_date: Date,
     /// The position of the item in each target's part.
-    positions: SmallVec<[(GroupId, u32); 4]>,
+    positions: SmallVec<(GroupId, u32), 4>,
 }
 
 impl From<BundleRefusal> for ItemRow {
@@ -219,7 +219,7 @@ impl BundleDecision {
         state.history.unpin_pages();
         let next = &self.items[self.prefetched..self.items.len().min(self.prefetched + LOOKAHEAD)];
         self.prefetched += next.len();
-        let mut ids = SmallVec::<[TxnId; LOOKAHEAD]>::new();
+        let mut ids = SmallVec::<TxnId, LOOKAHEAD>::new();
         ids.extend(next.iter().map(|item| item.txn));
         state.history.prefetch_all(&ids);
         let home = state.shards.group();

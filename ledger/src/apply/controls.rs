@@ -15,7 +15,7 @@ use crate::users::Stamp;
 #[derive(Default)]
 pub(super) struct PendingUpdates<'a> {
     /// The accounts of the transaction's holds.
-    held: SmallVec<[AccountRef; 4]>,
+    held: SmallVec<AccountRef, 4>,
     /// The accounts with updated controls that the transaction debits without force, each with the greatest overdraft
     /// that it may leave there.
     bounds: Vec<(AccountRef, u128)>,

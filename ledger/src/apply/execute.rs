@@ -206,8 +206,8 @@ fn postings(
     transaction: &Transaction,
     effects: Option<&AccountEffects>,
     legs: &mut BalanceLegs,
-) -> SmallVec<[LocalPosting; 1]> {
-    let mut posts: SmallVec<[LocalPosting; 1]> = SmallVec::new();
+) -> SmallVec<LocalPosting, 1> {
+    let mut posts: SmallVec<LocalPosting, 1> = SmallVec::new();
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),

@@ -31,7 +31,7 @@ pub(super) struct LockSetBuilder<'a> {
     effects: AccountEffects,
     // The positions of all effects except the first few.
     positions: BTreeMap<AccountRef, usize>,
-    keys: SmallVec<[KeyUse; 4]>,
+    keys: SmallVec<KeyUse, 4>,
     // Locks on ranges of keys, pending transfers, and ids of accounts.
     others: Vec<Lock>,
     bounds: Vec<Bound>,

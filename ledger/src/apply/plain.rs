@@ -168,7 +168,7 @@ impl LedgerState {
     pub(super) fn post_payment(&mut self, legs: &[LocalLeg], stamp: Stamp) {
         let txn = stamp.txn;
         let mut balances = BalanceLegs::for_transaction(txn);
-        let mut posts: SmallVec<[LocalPosting; 1]> = SmallVec::new();
+        let mut posts: SmallVec<LocalPosting, 1> = SmallVec::new();
         for leg in legs {
             let transfer = leg.posted_within(txn);
             let posting = LocalPosting::new(transfer, transfer.checksum(), (leg.debit, leg.credit));

@@ -72,8 +72,8 @@ impl LedgerState {
     /// [read](crate::history::History::awaits_pages) before the next step.
     pub(crate) fn look_up(&mut self, transfers: &[(Transfer, u128)], found: &mut Vec<[AccountLookup; 2]>) {
         // Extend instead of collecting, which would move a kilobyte each and slow down single transfers.
-        let mut txns = SmallVec::<[TxnId; LOOKAHEAD]>::new();
-        let mut accounts = SmallVec::<[[AccountId; 2]; LOOKAHEAD]>::new();
+        let mut txns = SmallVec::<TxnId, LOOKAHEAD>::new();
+        let mut accounts = SmallVec::<[AccountId; 2], LOOKAHEAD>::new();
         txns.extend(transfers.iter().map(|(transfer, _)| TxnId::from(transfer)));
         accounts.extend(transfers.iter().map(|(transfer, _)| [transfer.debit, transfer.credit]));
         self.history.prefetch_all(&txns);

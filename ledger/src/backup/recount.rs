@@ -93,7 +93,7 @@ struct CountedAccount {
     /// Only kept until then.
     name: Option<Box<str>>,
     /// From then on, the number of its line in each series of its ledger.
-    lines: SmallVec<[u16; 8]>,
+    lines: SmallVec<u16, 8>,
 }
 
 impl CountedAccount {

@@ -11,7 +11,7 @@ const FEW: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) enum SmallMap<K, V> {
     /// Sorted by key.
-    Few(SmallVec<[(K, V); 1]>),
+    Few(SmallVec<(K, V), 1>),
     Many(BTreeMap<K, V>),
 }
 

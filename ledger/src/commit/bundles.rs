@@ -41,7 +41,7 @@ pub(crate) struct LocalLeg {
     pub(crate) credit: Option<AccountRef>,
 }
 
-pub(crate) type LocalLegs = SmallVec<[LocalLeg; 1]>;
+pub(crate) type LocalLegs = SmallVec<LocalLeg, 1>;
 
 impl LocalLeg {
     pub(crate) fn places(&self) -> impl Iterator<Item = AccountRef> + use<> {

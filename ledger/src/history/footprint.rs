@@ -49,7 +49,7 @@ impl Footprint {
                 _ => {}
             }
         }
-        let mut keys: SmallVec<[&Key; 4]> = SmallVec::new();
+        let mut keys: SmallVec<&Key, 4> = SmallVec::new();
         for operation in &transaction.operations {
             if operation.is_recorded() {
                 // A capture ends its hold, and posts a transfer.

@@ -44,7 +44,7 @@ const MAX_ACCOUNTS_PER_ID: usize = 1024;
 const NEGATIVE_CACHE_SIZE: usize = 512;
 
 /// The positions of the rows that may record an id.
-pub(super) type Candidates = SmallVec<[u64; 2]>;
+pub(super) type Candidates = SmallVec<u64, 2>;
 
 /// Adds the positions of an id's entries in a page.
 fn find_in_page(txn: TxnId, page: &[u8], found: &mut Candidates) {
@@ -442,7 +442,7 @@ impl IdIndex {
         if self.is_empty() {
             return;
         }
-        let mut hashes = SmallVec::<[u64; 32]>::new();
+        let mut hashes = SmallVec::<u64, 32>::new();
         hashes.extend(txns.iter().map(|txn| self.hasher.hash_one(txn)));
         for (_, table) in self.tables() {
             black_box(hashes.iter().fold(0, |all, hash| all | table.peek_hash(*hash)));

@@ -141,7 +141,7 @@ impl GroupBuilder {
     fn add_changes(&mut self, changes: &[Change]) -> Result<(), RestoreFault> {
         let mut named = NamedPostings::default();
         for batch in changes.chunks(LOOKUP_BATCH) {
-            let ids: SmallVec<[TxnId; LOOKUP_BATCH]> = batch.iter().filter_map(decided_id).collect();
+            let ids: SmallVec<TxnId, LOOKUP_BATCH> = batch.iter().filter_map(decided_id).collect();
             self.state.history.posted().warm_for_lookup(&ids);
             self.state.history.outcomes().warm_for_lookup(&ids);
             for change in batch {

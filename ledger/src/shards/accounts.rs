@@ -295,7 +295,7 @@ impl Shards {
     /// Looks up pairs of accounts. It makes several passes over them, so that their cache misses overlap.
     pub(crate) fn lookup_all(&self, pairs: &[[AccountId; 2]], found: &mut Vec<[AccountLookup; 2]>) {
         let accounts = pairs.as_flattened();
-        let mut likely: SmallVec<[Option<AccountRef>; 64]> = SmallVec::new();
+        let mut likely: SmallVec<Option<AccountRef>, 64> = SmallVec::new();
         likely.extend(self.likely_rows(accounts));
 
         // Load these rows, by reading one field in each of their cache lines.

@@ -67,7 +67,7 @@ pub struct BundleItem {
     /// The identity of a payment; `None` for a raw transfer, of which a target has the credit side.
     pub payment: Option<TxnId>,
     /// The transfers with a side in the target, in the order of their operations.
-    pub legs: SmallVec<[BundleLeg; 1]>,
+    pub legs: SmallVec<BundleLeg, 1>,
 }
 
 /// A transfer, with the sides that one group posts.

@@ -178,9 +178,9 @@ struct Note<'a> {
     kind: u64,
     /// The name of the earlier payment.
     earlier: Option<&'a str>,
-    steps: SmallVec<[IndexedStep<'a>; 1]>,
+    steps: SmallVec<IndexedStep<'a>, 1>,
     /// The name of the earlier payment, the reference, and the values of the metadata.
-    texts: SmallVec<[&'a str; 8]>,
+    texts: SmallVec<&'a str, 8>,
     effective_at: Option<Date>,
 }
 

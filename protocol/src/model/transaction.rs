@@ -526,11 +526,11 @@ impl Transaction {
     }
 
     fn operation_error(&self) -> Option<&'static str> {
-        let mut written: SmallVec<[&Key; 8]> = SmallVec::new();
-        let mut swapped: SmallVec<[&Key; 4]> = SmallVec::new();
-        let mut ids: SmallVec<[TxnId; 4]> = SmallVec::new();
-        let mut pending: SmallVec<[TxnId; 4]> = SmallVec::new();
-        let mut switched: SmallVec<[AccountId; 4]> = SmallVec::new();
+        let mut written: SmallVec<&Key, 8> = SmallVec::new();
+        let mut swapped: SmallVec<&Key, 4> = SmallVec::new();
+        let mut ids: SmallVec<TxnId, 4> = SmallVec::new();
+        let mut pending: SmallVec<TxnId, 4> = SmallVec::new();
+        let mut switched: SmallVec<AccountId, 4> = SmallVec::new();
         let mut has_updates = false;
         for operation in &self.operations {
             pending.extend(operation.pending());

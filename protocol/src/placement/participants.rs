@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::ids::{AccountId, GroupId, ShardId, TxnId};
 use crate::model::{Action, Subject, Transaction, TxnName};
@@ -16,7 +16,7 @@ use super::map::ShardMap;
 pub struct Participant {
     pub group: GroupId,
     /// The shards for which it is responsible, sorted.
-    pub shards: SmallVec<[ShardId; 8]>,
+    pub shards: SmallVec<ShardId, 8>,
 }
 
 /// The groups that take part in an attempt, each with the shards for which it is responsible: first the coordinator,
@@ -28,8 +28,8 @@ pub struct Participant {
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Participants {
     /// Each group, with the end of its shards in `shards`.
-    groups: SmallVec<[(GroupId, u32); 4]>,
-    shards: SmallVec<[ShardId; 8]>,
+    groups: SmallVec<(GroupId, u32), 4>,
+    shards: SmallVec<ShardId, 8>,
     /// The moved accounts as the coordinator knew them, sorted, each with its host. All groups derive an account's
     /// shard from this and the layout, so they agree on it even if the account moves.
     relocated: Vec<(AccountId, ShardId)>,
@@ -106,7 +106,7 @@ impl Participants {
             relocated.extend(subject.anchor().and_then(|account| Some((account, hosts.host(account)?))));
             let group = map.owners[usize::from(shard.0)];
             match all.iter_mut().find(|participant| participant.group == group) {
-                None => all.push(Participant { group, shards: smallvec![shard] }),
+                None => all.push(Participant { group, shards: SmallVec::from([shard]) }),
                 Some(Participant { shards, .. }) => {
                     if let Err(place) = shards.binary_search(&shard) {
                         shards.insert(place, shard);

@@ -43,7 +43,7 @@ impl TrafficSample {
     /// for that name.
     pub fn push(&mut self, accounts: impl IntoIterator<Item = AccountId>) {
         let start = self.accounts.len();
-        let accounts: SmallVec<[AccountId; 4]> = accounts.into_iter().collect();
+        let accounts: SmallVec<AccountId, 4> = accounts.into_iter().collect();
         for account in accounts.iter().copied() {
             // A name moves with its home. But a home that is no party may not exist, so the plan must not count on
             // moving it.
