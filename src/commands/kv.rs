@@ -253,8 +253,8 @@ impl ScanArgs {
 impl MputArgs {
     fn conditions(&self) -> Result<Vec<Condition>, String> {
         let mut expected = Vec::new();
-        for pair in self.expected.chunks_exact(2) {
-            expected.push(KeyCondition { key: bytes::key(&pair[0])?, value: Some(value(&pair[1], self.hex)?) });
+        for [key, text] in self.expected.as_chunks().0 {
+            expected.push(KeyCondition { key: bytes::key(key)?, value: Some(value(text, self.hex)?) });
         }
         expected.extend(self.if_absent.iter().map(|key| KeyCondition { key: key.clone(), value: None }));
         Ok(expected.into_iter().map(Condition::Is).collect())
@@ -264,11 +264,11 @@ impl MputArgs {
         if !self.pairs.len().is_multiple_of(2) {
             return Err("`kv mput` takes KEY VALUE, any number of times; the last key has no value".to_owned());
         }
-        let put = |pair: &[String]| {
+        let put = |pair: &[String; 2]| {
             let value = value(&pair[1], self.hex)?;
             Ok(Operation::Put(Put { key: bytes::key(&pair[0])?, value }))
         };
-        self.pairs.chunks_exact(2).map(put).collect()
+        self.pairs.as_chunks().0.iter().map(put).collect()
     }
 }
 

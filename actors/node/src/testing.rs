@@ -72,7 +72,7 @@ impl TestLog {
 impl NodeStorage for TestLog {
     fn enqueue(&self, group: GroupId, token: PersistToken, _: Vec<WalRecord>) -> Result<(), LogFull> {
         let less = |left: usize| left.checked_sub(1);
-        if self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok() {
+        if self.refusals.try_update(Ordering::SeqCst, Ordering::SeqCst, less).is_ok() {
             return Err(LogFull);
         }
         self.appended.lock().unwrap().push((group, token));

@@ -319,7 +319,7 @@ impl ServingCoordinator {
         assert!(verdict != Verdict::Commit || ended.begun, "only a transaction that has begun commits");
         let Some(outcome) = reported.outcome() else { return self.on_aborted(id, &ended, cx) };
         let result = TransferResult::Done(outcome);
-        let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
+        let replies = (verdict == Verdict::Commit).then_some(replies);
         // The leader that proposed the decision reports the outcome as new.
         let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
         self.finish(id, &TransactionDone { result, replayed, replies, decision, waited_for: None }, cx);

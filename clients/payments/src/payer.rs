@@ -500,7 +500,7 @@ impl Attempt {
 fn record_of_decision(transaction: &Transaction, note: Note, decision: Decision) -> Option<VerifiedRecord> {
     let record = Record::of(transaction, decision)?;
     // The engine has compared the content, so the record has this note, unless it is that of a cancel.
-    Some(VerifiedRecord { note: Some(note).filter(|_| !record.note.is_empty()), record })
+    Some(VerifiedRecord { note: (!record.note.is_empty()).then_some(note), record })
 }
 
 /// The error of a request that was denied. A driver may explain the denial itself, or only pass on the status.

@@ -115,7 +115,7 @@ impl SendWindow {
     }
 
     fn try_resize(&self, to: impl Fn(usize) -> Option<usize>) -> bool {
-        self.size.fetch_update(Ordering::Relaxed, Ordering::Relaxed, to).is_ok()
+        self.size.try_update(Ordering::Relaxed, Ordering::Relaxed, to).is_ok()
     }
 }
 

@@ -362,7 +362,8 @@ fn hash_of_ledger(ledger: u32) -> u64 {
 /// The ranges of index entries with an attribute's hash, in these ledgers or in all.
 fn entries(hash: u64, ledgers: Option<&[u32]>) -> Vec<RangeInclusive<u64>> {
     let of_ledger = |ledger: &u32| hash | hash_of_ledger(*ledger)..=hash | hash_of_ledger(*ledger) | ROW_MASK;
-    ledgers.map_or_else(|| vec![hash..=hash | (FIRST_OF_RUN - 1)], |ledgers| ledgers.iter().map(of_ledger).collect())
+    let of_all = hash..=hash | (FIRST_OF_RUN - 1);
+    ledgers.map_or_else(|| vec![of_all], |ledgers| ledgers.iter().map(of_ledger).collect())
 }
 
 /// Full runs to flush, and their dates.

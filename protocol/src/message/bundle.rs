@@ -84,8 +84,8 @@ impl BundleItem {
     /// A target's share of an action. `groups` has the group of each side, as in [`BundleDecide::groups`].
     pub fn of(txn: TxnId, action: &Action, groups: &[GroupId], target: GroupId) -> BundleItem {
         let mut legs = SmallVec::new();
-        for ((index, transfer), pair) in (0..).zip(action.transfers()).zip(groups.chunks_exact(2)) {
-            let sides = Sides::of(pair[0] == target, pair[1] == target);
+        for ((index, transfer), [debit, credit]) in (0..).zip(action.transfers()).zip(groups.as_chunks().0) {
+            let sides = Sides::of(*debit == target, *credit == target);
             legs.extend(sides.map(|sides| BundleLeg { index, transfer: *transfer, sides }));
         }
         BundleItem { payment: action.transaction().map(|_| txn), legs }

@@ -99,7 +99,7 @@ impl Charge {
                     let pool = Pool { limit: budget.limit, used, own: Some(held) };
                     self.grant.may_take(more, pool).then_some(used + more)
                 };
-                if budget.used.fetch_update(Relaxed, Relaxed, raise).is_err() {
+                if budget.used.try_update(Relaxed, Relaxed, raise).is_err() {
                     own.fetch_sub(more, Relaxed);
                     return false;
                 }

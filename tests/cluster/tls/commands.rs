@@ -26,9 +26,9 @@ impl UserDirectory {
         let ports = ports::reserve(4, drachma::id::random().unwrap() as u64).unwrap();
         let mut text =
             text.replace("PORT", &ports.ports[0].to_string()).replace("[timers]", "[timers]\ndeadline = '20s'");
-        for node in 1..=3 {
+        for (node, port) in (1..=3).zip(&ports.ports[1..]) {
             let id = format!("id = \"n{node}\"\n");
-            text = text.replace(&id, &format!("{id}address = \"127.0.0.1:{}\"\n", ports.ports[node]));
+            text = text.replace(&id, &format!("{id}address = \"127.0.0.1:{port}\"\n"));
         }
         scratch.file("cluster.toml", &text);
         UserDirectory { scratch, ports }

@@ -94,7 +94,9 @@ pub(crate) fn low_threshold(space: DiskSpace) -> u64 {
 pub(crate) async fn watch(log: Arc<dyn NodeStorage>, clock: Clock, results: Rc<DiskWatch>) {
     let mut before = log.progress();
     results.last_healthy.set(Some(clock.now()));
-    for round in 1.. {
+    let mut round = 0;
+    loop {
+        round += 1;
         log.inspect();
         let counters = log.counters();
         let total = |wanted: &str| counters.iter().find(|(name, _)| *name == wanted).map_or(0, |(_, value)| *value);

@@ -193,7 +193,7 @@ impl SharedLogState {
     /// Takes credit. A request of any size is accepted if no other is in progress.
     pub(super) fn take_credit(&self, cost: usize) -> bool {
         let take = |taken: usize| (taken == 0 || taken + cost <= CREDIT).then_some(taken + cost);
-        self.outstanding.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.outstanding.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// The number of bytes that can still be queued.

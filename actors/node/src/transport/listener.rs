@@ -74,12 +74,12 @@ pub(crate) async fn receive(mut arrivals: mpsc::Receiver<AcceptedConnection>, se
 
 /// Passes each new connection to `start`, until it is dropped.
 pub(crate) async fn accept_each(listener: TcpListener, counters: &Counters, start: impl Fn(TcpStream, SocketAddr)) {
-    for count in 1usize.. {
-        let (stream, from) = next_connection(&listener, counters).await;
-        start(stream, from);
-        if count.is_multiple_of(ACCEPT_BATCH) {
-            tokio::task::yield_now().await;
+    loop {
+        for _ in 0..ACCEPT_BATCH {
+            let (stream, from) = next_connection(&listener, counters).await;
+            start(stream, from);
         }
+        tokio::task::yield_now().await;
     }
 }
 

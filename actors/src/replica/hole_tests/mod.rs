@@ -117,8 +117,8 @@ fn three_replicas_wait_for_each_others_pages_and_pay_nothing_twice() {
     group.run(1_000);
     assert!((0..3).all(|node| group.ledger(node).is_busy() && group.ledger(node).files().awaited_file().is_some()));
     assert_eq!(group.holes(1), ["rows of postings 448 to 511"], "silent replicas may have them");
-    for node in 0..3 {
-        group.nodes[node].is_cut_off = false;
+    for node in &mut group.nodes[..3] {
+        node.is_cut_off = false;
     }
     group.run(2_000);
     let counts = group.nodes[0].replica.damage();

@@ -334,7 +334,7 @@ async fn reads_cancels_and_lookups() {
             }
             Call::Cancel(_) => Response::Outcome(OutcomeDone { outcome: Some(Outcome::Rejected(Reason::Cancelled)) }),
             Call::Lookup(call) => {
-                Response::Outcome(OutcomeDone { outcome: Some(Outcome::Committed).filter(|_| call.txn.id.0 == 1) })
+                Response::Outcome(OutcomeDone { outcome: (call.txn.id.0 == 1).then_some(Outcome::Committed) })
             }
             other => panic!("{other:?}"),
         })

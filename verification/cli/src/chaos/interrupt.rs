@@ -38,6 +38,6 @@ pub(super) async fn unless_requested<T>(work: impl Future<Output = T>) -> Option
     tokio::select! {
         biased;
         () = requested => None,
-        result = work => Some(result).filter(|_| !is_requested()),
+        result = work => (!is_requested()).then_some(result),
     }
 }

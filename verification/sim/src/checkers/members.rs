@@ -214,7 +214,7 @@ impl Checker for Members {
                 ));
             }
             PaxosMessage::Prepare(_) => None,
-            PaxosMessage::Accept(accept) => Some(&accept.entry).filter(|_| accept.slot == Slot(0)),
+            PaxosMessage::Accept(accept) => (accept.slot == Slot(0)).then_some(&accept.entry),
             PaxosMessage::Synchronise(sync) => sync.entries.first().filter(|_| sync.start == Slot(0)),
             _ => return Ok(()),
         };

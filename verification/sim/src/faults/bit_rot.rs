@@ -88,8 +88,9 @@ pub struct BitRotOptions {
 impl BitRotOptions {
     /// Draws the options. Half of the runs have only some sites or kinds, and so more of each.
     pub fn draw(rng: &mut Rng) -> BitRotOptions {
+        let gap = pick(rng, &[500_000, 1_500_000, 1_500_000, 4_000_000]);
         BitRotOptions {
-            gap: Some(pick(rng, &[500_000, 1_500_000, 1_500_000, 4_000_000])).filter(|_| rng.chance(95)),
+            gap: rng.chance(95).then_some(gap),
             sites: draw_subset(rng, &DamageSite::ALL),
             kinds: draw_subset(rng, &DamageKind::ALL),
             destroys: rng.chance(15),
