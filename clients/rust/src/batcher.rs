@@ -464,7 +464,17 @@ pub(crate) async fn execute_batched<T: Batchable>(
 ) -> (Option<T::Answer>, PriorAttempts) {
     let (caller, reply) = oneshot::channel();
     let waiting = QueuedRequest { item: item.clone(), groups, routed_at, deadline, caller };
-    T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
+    let in_flight = {
+        let mut lanes = T::batcher(inner).lanes();
+        let queue = lanes.entry(lane).or_default();
+        queue.push(waiting);
+        queue.in_flight
+    };
+    // The caller may be about to make many requests. Unless those can join, the first few each get a command, and the
+    // rest wait for one of these.
+    if (1..MAX_COMMANDS_IN_FLIGHT).contains(&in_flight.requests) {
+        tokio::task::yield_now().await;
+    }
     match SendPermit::<T>::take(inner, lane) {
         // A single request needs no task.
         Some(mut permit) if permit.requests.len() == 1 && permit.requests[0].item == item => {

@@ -354,7 +354,10 @@ impl Lookahead {
             let entry = entry_at(slot)?;
             self.next = slot.next();
             let has_transactions = |(command, _): (Command, usize)| may_have_transactions(&command);
-            if entry.len() >= min_bytes && commands(entry).take(FIRST_COMMANDS).any(has_transactions) {
+            // Each other group may have a bundle and an end in front of this group's own decision.
+            let own =
+                commands(entry).filter(|(command, _)| !matches!(command, Command::Bundle(_) | Command::BundleEnd(_)));
+            if entry.len() >= min_bytes && own.take(FIRST_COMMANDS).any(has_transactions) {
                 let decoded = Arc::new(DecodedEntry::new(entry));
                 self.entries.push_back((slot, Arc::clone(&decoded)));
                 return Some(StorageTask::decode(move |limit| decoded.fill(limit)));

@@ -1,12 +1,14 @@
 //! Gathers the steps of concurrent transactions across groups into few entries.
 //!
-//! Such a transaction has four steps, which reach the leaders from different roles at different times. With space in
+//! Their steps, alone or in bundles, reach the leaders from different roles at different times. With space in
 //! the window, each arrival would get its own entry, and with that its own messages and syncs. So an entry with a large
-//! batch, which shows that many transactions are in progress, holds the next one back until it is chosen. A lone
-//! transaction has no batch, and never waits. Nothing here affects safety.
+//! batch or bundle, which shows that many transactions are in progress, holds the next one back until it is chosen. A
+//! lone payment is too small for that, and never waits. Nothing here affects safety.
 
 use drachma_protocol::ids::Slot;
+use drachma_protocol::message::bundle::{Bundle, BundleDecide};
 use drachma_protocol::message::command::Command;
+use drachma_protocol::message::step_batch::StepBatch;
 use drachma_protocol::time::{Span, Time};
 
 use crate::role::{Effect, Effects};
@@ -34,7 +36,12 @@ impl BatchDelay {
 
     /// Notes the commands of a new entry.
     pub(super) fn on_proposed(&mut self, slot: Slot, commands: &[Command], now: Time) {
-        let batched = |command: &Command| if let Command::StepBatch(batch) = command { batch.body.len() } else { 0 };
+        let batched = |command: &Command| match command {
+            Command::StepBatch(StepBatch { body, .. })
+            | Command::Bundle(Bundle { body, .. })
+            | Command::BundleDecide(BundleDecide { body, .. }) => body.len(),
+            _ => 0,
+        };
         self.0 = (commands.iter().map(batched).sum::<usize>() >= BUSY_BYTES).then_some((slot, now + MAX_WAIT));
     }
 
@@ -56,7 +63,6 @@ impl BatchDelay {
 mod tests {
     use drachma_protocol::ids::{GroupId, NodeId};
     use drachma_protocol::message::address::{Address, RoleKind};
-    use drachma_protocol::message::step_batch::StepBatch;
 
     use super::*;
 
