@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::fake::{
     FakeCluster, Reply, RequestLog, SHORT_DEADLINE, committed, item, refused, transfer, transfers_response,
@@ -258,12 +259,29 @@ async fn a_transfer_that_expires_in_the_queue_reports_zero_attempts() {
     let fake = FakeCluster::start(&[&[1]], &[], |_| Reply::Silence).await;
     let client = fake.client().await;
     // Four unanswered commands occupy the batcher, so the fifth transfer expires in its queue.
-    let ask = |id| {
-        client.transfer(transfer(id, 1, 2), if id < 5 { SHORT_DEADLINE } else { SHORT_DEADLINE.map(|short| short / 4) })
+    let ask = async |id| {
+        // Callers of the same moment would share a command.
+        tokio::time::sleep(Duration::from_millis(id as u64)).await;
+        let deadline = if id < 5 { SHORT_DEADLINE } else { SHORT_DEADLINE.map(|short| short / 4) };
+        client.transfer(transfer(id, 1, 2), deadline).await
     };
     let answers: [Answer; 5] = tokio::join!(ask(1), ask(2), ask(3), ask(4), ask(5)).into();
     assert!(answers.iter().all(|answer| answer.status == Status::Unknown));
     assert_eq!(answers.map(|answer| answer.attempts), [1, 1, 1, 1, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_one_moment_take_two_commands() {
+    let sizes: Arc<Mutex<Vec<usize>>> = Arc::default();
+    let seen = Arc::clone(&sizes);
+    let fake = FakeCluster::start(&[&[1]], &[], move |received| {
+        seen.lock().unwrap().push(received.transfers().len());
+        committed()
+    })
+    .await;
+    let client = fake.client().await;
+    futures_util::future::join_all((1..=100).map(|id| client.transfer(transfer(id, 1, 2), None))).await;
+    assert_eq!(*sizes.lock().unwrap(), [1, 99]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -281,9 +299,13 @@ async fn dropped_callers_do_not_block_queued_transfers() {
         let client = client.clone();
         tokio::spawn(async move { client.transfer(transfer(id, 1, 2), None).await })
     };
-    let silent = [1, 2, 3, 4].map(ask);
+    let mut silent = Vec::new();
+    for id in 1..=4 {
+        silent.push(ask(id));
+        asked.acquire().await.unwrap().forget();
+    }
     let last = ask(5);
-    drop(asked.acquire_many(4).await.unwrap());
+    tokio::task::yield_now().await;
     // Transfer 6 is polled once, so that it joins the queue, and is then dropped.
     tokio::select! {
         biased;
