@@ -79,8 +79,8 @@ pub(crate) fn is_printable(character: char) -> bool {
     match character {
         ' '..='~' => true,
         _ if character.is_control() => false,
-        // Let `escape_debug` decide. It escapes a combining mark at the start of a string, so put a letter first.
-        _ => ['a', character].into_iter().collect::<String>().escape_debug().nth(1) == Some(character),
+        // `escape_debug` knows the invisible characters, but also escapes marks, without which many scripts are unreadable.
+        _ => unicode_normalization::char::is_combining_mark(character) || character.escape_debug().len() == 1,
     }
 }
 
