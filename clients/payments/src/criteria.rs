@@ -79,12 +79,16 @@ wire_struct!(Criteria { filter, account, texts });
 /// this form, or nodes would not find them.
 pub(crate) fn caseless(text: &str) -> String {
     let mut lower = String::with_capacity(text.len());
-    for letter in text.nfd().flat_map(char::to_lowercase) {
-        // The capitals of these letters do not lead back to them.
-        if matches!(letter, 'ß' | 'ς' | 'ı' | 'և' | '\u{b5}' | 'ﬀ'..='ﬄ') {
-            lower.extend(letter.to_uppercase().flat_map(char::to_lowercase));
-        } else {
-            lower.push(letter);
+    for letter in text.nfd() {
+        match letter {
+            // The capitals of these letters do not lead back to them.
+            'ß' | 'ς' | 'ı' | 'և' | '\u{b5}' | 'ﬀ'..='ﬄ' => {
+                lower.extend(letter.to_uppercase().flat_map(char::to_lowercase));
+            }
+            'ẞ' => lower.push_str("ss"),
+            // Unicode 18 gave these phonetic letters capitals, but tags never change, and tell the two apart.
+            '\u{1df00}'..='\u{1dfff}' => lower.push(letter),
+            _ => lower.extend(letter.to_lowercase()),
         }
     }
     lower.replace("i\u{307}", "i")
