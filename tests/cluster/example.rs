@@ -32,9 +32,8 @@ fn the_example_of_the_client_library_moves_money() {
 /// its functions need. Dependencies that are already built for the workspace are reused.
 fn build(directory: &Path) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    // target/PROFILE/deps/this
-    let own = std::env::current_exe().unwrap();
-    let target = own.ancestors().nth(3).unwrap();
+    // target/PROFILE/drachma
+    let target = Path::new(env!("CARGO_BIN_EXE_drachma")).ancestors().nth(2).unwrap();
     std::fs::copy(root.join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
     std::fs::copy(root.join("clients/rust/examples/transfer.rs"), directory.join("main.rs")).unwrap();
     std::fs::write(directory.join("Cargo.toml"), MANIFEST.replace("ROOT", root.to_str().unwrap()) + &profile(root))
