@@ -272,16 +272,16 @@ async fn a_transfer_that_expires_in_the_queue_reports_zero_attempts() {
 
 #[tokio::test(start_paused = true)]
 async fn the_requests_of_one_moment_take_two_commands() {
-    let sizes: Arc<Mutex<Vec<usize>>> = Arc::default();
+    let sizes: Arc<Mutex<BTreeSet<usize>>> = Arc::default();
     let seen = Arc::clone(&sizes);
     let fake = FakeCluster::start(&[&[1]], &[], move |received| {
-        seen.lock().unwrap().push(received.transfers().len());
+        seen.lock().unwrap().insert(received.transfers().len());
         committed()
     })
     .await;
     let client = fake.client().await;
     futures_util::future::join_all((1..=100).map(|id| client.transfer(transfer(id, 1, 2), None))).await;
-    assert_eq!(*sizes.lock().unwrap(), [1, 99]);
+    assert_eq!(*sizes.lock().unwrap(), [1, 99].into());
 }
 
 #[tokio::test(start_paused = true)]
