@@ -487,7 +487,10 @@ const checks = {
     const held = await until('a transaction in doubt', async () => {
       if (round++) await cluster.command('node start n2');
       let sent = 0;
-      const stop = cluster.load(24, n => [`load-${round}-${(sent = n)}`, { transfers: [leg('bank', CUSTOMERS[n % 12], '12.34'), leg('alice', 'bob', '0.01')] }]);
+      const transfers = n => [leg('bank', CUSTOMERS[n % 12], '12.34'), leg('alice', 'bob', '0.01')];
+      // Only its home knows the names in a plain payment.
+      const conditions = [{ ledger: 'EUR', account: 'bob', at_most: '1000000000.00' }];
+      const stop = cluster.load(24, n => [`load-${round}-${(sent = n)}`, { transfers: transfers(n), conditions }]);
       await until('payments', () => sent > 48);
       await cluster.command('node fail n2');
       await stop();
