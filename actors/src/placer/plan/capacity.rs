@@ -15,7 +15,7 @@ use drachma_protocol::ids::{GroupId, ShardId};
 // it again. Machine costs come from `drachma-bench scale`, and thread costs are fitted to `bench/payments.sh ceiling`.
 
 /// A plain payment, which has only a name and transfers. It joins a bundle, so other groups only post their sides.
-const COST_OF_PLAIN_PAYMENTS: Cost = Cost { machine: 1.5, thread: 2.2 };
+const COST_OF_PLAIN_PAYMENTS: Cost = Cost { machine: 2.3, thread: 2.2 };
 /// Any other named payment, which is a transaction of its own in every group.
 const COST_OF_OTHER_PAYMENTS: Cost = Cost { machine: 3.4, thread: 4.1 };
 /// An unbatched raw transfer. It joins a bundle too, but the ratio is higher, because it needs so little work within a
