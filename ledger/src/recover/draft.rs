@@ -227,13 +227,25 @@ impl DraftTransaction {
     /// The accounts whose owners must each have a row of it, or still hold their vote; they may repeat.
     ///
     /// The groups of a bundled payment share no row: the home may have only the record, and a target has only
-    /// postings. So each of them names the others.
+    /// postings. So each of them names the others. Likewise, only the record may show that a group has a part in any
+    /// other named transaction.
     pub(super) fn witnesses(&self) -> Vec<AccountId> {
         let mut accounts: Vec<_> = self.accounts().chain(self.decided_ids().map(|id| id.first)).collect();
         if self.txn.first.is_name_home() {
             accounts.push(self.txn.first);
-            let recorded = self.recorded_postings().unwrap_or_default();
-            accounts.extend(recorded.iter().flat_map(|transfer| [transfer.debit, transfer.credit]));
+            let commit = self.outcome().filter(|own| own.outcome == Outcome::Committed);
+            for (_, operation) in commit.and_then(OutcomeChange::decode_record).iter().flat_map(|own| &own.operations) {
+                match operation {
+                    Operation::Transfer(transfer) | Operation::Hold(PlaceHold { transfer, .. }) => {
+                        accounts.extend([transfer.debit, transfer.credit]);
+                    }
+                    Operation::Capture(capture) => accounts.extend([capture.debit, capture.credit]),
+                    Operation::Release(release) => accounts.extend([release.debit, release.credit]),
+                    Operation::Update(update) if update.closed_before.is_none() => accounts.push(update.account),
+                    // The others may have changed nothing.
+                    _ => {}
+                }
+            }
         }
         accounts
     }
