@@ -98,3 +98,14 @@ fn either_half_of_a_payment_shows_that_the_other_group_is_an_old_copy() {
         assert_eq!(merge_with(salvages(), &[rollback]).unwrap().balances([11, 12]), balances);
     }
 }
+
+/// No row of the home names an account of the other group.
+#[test]
+fn a_record_alone_shows_that_a_participant_is_an_old_copy() {
+    let (_, old_g2) = pair();
+    let (mut g1, mut g2) = pair();
+    let unbundled = payment(1, &[Operation::Transfer(move_money(7, 11, 12, 4))]);
+    finish(&mut g1, &mut g2, unbundled.transaction().expect("a payment").clone());
+    let merged = merge_with([majority(&g1), majority(&old_g2)], &[]);
+    assert!(matches!(merged, Err(MergeError::RolledBack(rollback)) if rollback.group == G2));
+}
