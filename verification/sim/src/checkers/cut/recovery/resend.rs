@@ -104,6 +104,16 @@ impl Cluster {
         }
         Err(format!("{:?} gets no outcome: {outputs:?}", request.transaction))
     }
+
+    /// Whether a guard of a transaction is false now. A guard is a condition, but its failure is reported as a conflict
+    /// and leaves the name free. Any other conflict would mean that the recovery has kept the wrong content.
+    fn fails_guard(&self, transaction: &Transaction) -> bool {
+        let accounts: BTreeMap<_, _> = accounts(&self.ledger).into_iter().collect();
+        transaction.guards().iter().any(|guard| {
+            let account = guard.subject().and_then(Subject::account).and_then(|id| accounts.get(&id));
+            account.is_some_and(|account| !guard.holds_for(account))
+        })
+    }
 }
 
 struct Request {
@@ -236,6 +246,7 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
         let mut touched = transaction.subjects().filter_map(Subject::account);
         let may_be_rejected = has_disturbed_key
             || request.may_fail(place, reason)
+            || (reason == Reason::IdConflict && cluster.fails_guard(transaction))
             || touched.any(|account| reordered.contains(&account) || disturbed.accounts.contains(&account));
         if is_kept || !may_be_rejected {
             return Err(format!("{transaction:?} is rejected with {reason} when it is resent; kept: {is_kept}"));
