@@ -199,10 +199,8 @@ impl Round {
             open.asked.insert(node);
             open.unanswered.entry(node).or_insert(now);
             let mut call = InternalCall { group: me.group, number: open.number, call: open.call.clone(), by: None };
-            if let Call::Command(command) = &mut call.call {
+            if matches!(call.call, Call::Command(_)) {
                 call.by = author.cloned();
-                // A transaction across groups is aborted unless a round trip and a commit fit into its deadline.
-                command.deadline = Span(command.deadline.0 + 2 * allowance.0);
             }
             effects.send_txn(Address { node, group, role: RoleKind::Placer }, TxnMessage::Call(Box::new(call)));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
-use drachma_protocol::message::client::{Call, MapCall, MapDone, Response};
+use drachma_protocol::message::client::{Call, LOCKING_DEADLINE_LIMIT, MapCall, MapDone, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::cut::{CutAnswer, CutCall, CutRequest, cut_after};
 use drachma_protocol::message::operator::RunningClosing;
@@ -211,7 +211,8 @@ impl Closing {
         let Some(home) = participants.coordinator() else { return moved() };
         let command = ClientCommand {
             kind: if participants.is_cross_group() { CommandKind::TransactionAcross } else { CommandKind::Transaction },
-            deadline: DEADLINE,
+            // No client retries with more time, and on slow disks the votes take several seconds.
+            deadline: LOCKING_DEADLINE_LIMIT,
             epoch: known.map.epoch,
             count: 1,
             body: to_vec(&transaction).into(),

@@ -164,12 +164,14 @@ fn a_closing_adds_only_its_own_period_to_earlier_totals() {
         }
         call => respond(group, &call, Fault::None).unwrap(),
     };
-    let Put { key, value } = kept(20, 100);
+    let Put { key, value, .. } = kept(20, 100);
     let mut closing = Closing::new(request(1), Some((key, value)), TransferId(7));
     let mut step = closing.resume();
     while let ClosingStep::Ask(calls) = step {
         if let [(_, Call::Command(command))] = &calls[..] {
             assert_eq!(command.body, to_vec(&request(1).record(TransferId(7), kept(50, 106))));
+            // Three quarters of it are for the votes, which take 7 s with round trips and syncs of 1 s.
+            assert!(command.deadline.as_millis() * 3 / 4 > 7_000);
         }
         step = closing.on_responses(calls.into_iter().map(answer).collect());
     }

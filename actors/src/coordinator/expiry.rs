@@ -11,8 +11,9 @@ use super::serving::{ServingCoordinator, Waiters, home_generation};
 use crate::role::Event;
 use crate::two_phase_commit::role::Context;
 
-/// Maximum duration of one attempt. With round trips and syncs of 1 s each, its votes take up to 4 s.
-pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(5_000);
+/// Maximum duration of one attempt. With round trips and syncs of 1 s each, its votes take up to 7 s if it asks the
+/// groups in turn.
+pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(7_500);
 /// Maximum number of attempts, until the ledger reports the transfer again.
 pub(super) const MAX_EXPIRY_ATTEMPTS: u32 = 10;
 
