@@ -79,7 +79,7 @@ fn synchronise(entries: Vec<Bytes>) -> PaxosMessage {
 fn a_query_that_writes_is_refused_as_malformed() {
     let key = Key::new("k").unwrap();
     for confirmed in [false, true] {
-        let operations = vec![Operation::Put(Put { key: key.clone(), value: Value::from(1) })];
+        let operations = vec![Operation::Put(Put::new(key.clone(), Value::from(1)))];
         let call = Call::Query(QueryCall { operations, confirmed, deadline: Span(1), epoch: Epoch(1) });
         let request = Request { group: GROUP, call };
         let input = Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED };

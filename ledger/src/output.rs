@@ -7,7 +7,8 @@ use drachma_protocol::message::command::Verdict;
 use drachma_protocol::message::moves::MoveOutput;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{
-    Account, Action, CreateResult, Decision, Expire, Grant, ItemResult, OperationReply, Outcome, Reply, TransferResult,
+    Account, Action, CreateResult, Decision, Expire, Grant, ItemResult, OperationReply, Outcome, Reply, Revision,
+    TransferResult,
 };
 use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::catalog::CatalogResult;
@@ -80,6 +81,8 @@ pub enum TxnOutput {
         replies: Option<Vec<Reply>>,
         /// For a named transaction: the decision.
         decision: Option<Decision>,
+        /// See [`TransactionDone::revision`].
+        revision: Option<Revision>,
     },
     /// The vote of this group, as coordinator or participant. Repeated when the `Prepare` is repeated.
     Voted {
@@ -104,6 +107,8 @@ pub enum TxnOutput {
         at: Moment,
         /// For a commit: the reply to each operation. Empty for a single transfer.
         replies: Vec<Reply>,
+        /// For a commit that writes keys: their revision.
+        revision: Option<Revision>,
     },
     /// A pending transfer between two groups has expired and must be ended in both. Repeated until that has happened.
     Due(Expire),

@@ -233,7 +233,7 @@ mod tests {
     fn the_latest_replies_are_part_of_a_snapshot() {
         let reply = |number: u128| {
             let size = if number.is_multiple_of(100) { 200_000 } else { 5_000 };
-            vec![Reply::Value(Value::new(vec![number as u8; size]))]
+            vec![Reply::Value(Value::new(vec![number as u8; size]).map(Into::into))]
         };
         let mut replies = ReplyCache::new(1);
         for number in 0..6000 {

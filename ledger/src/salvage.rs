@@ -6,10 +6,10 @@ use drachma_protocol::log::lineage::Lineage;
 use drachma_protocol::message::command::Verdict;
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, HistoryCursor};
 use drachma_protocol::model::{
-    Account, Change, ContentDigest, Key, KeyParts, Members, Operation, OperationReply, Outcome, PeriodFence,
+    Account, Change, ContentDigest, Key, KeyEntry, KeyParts, Members, Operation, OperationReply, Outcome, PeriodFence,
     Transaction, Transfer, Value,
 };
-use drachma_protocol::time::{Moment, Timestamp};
+use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::{Decode, Encode, wire_struct};
 
 use crate::Ledger;
@@ -24,7 +24,7 @@ use crate::lsm::row_log::{RowLog, RowScanner};
 use crate::output::CoordinatedTxn;
 use crate::query::changes::{change_of_key, change_of_outcome, change_of_posting, change_of_transition};
 use crate::shards::copy::ShardView;
-use crate::shards::evaluate::{evaluate_prepared, swapped};
+use crate::shards::evaluate::{NewValue, evaluate_prepared, swapped};
 use crate::shards::key_changes::KeysVersion;
 use crate::state::LedgerState;
 
@@ -104,11 +104,13 @@ pub(crate) struct SalvagedAttempt {
     /// `None` for a transfer or an expiry, which can be rebuilt from any one of its rows.
     pub(crate) transaction: Option<Transaction>,
     /// What a commit writes to the group's keys, without swaps.
-    pub(crate) writes: Vec<(Key, Option<Value>)>,
+    pub(crate) writes: Vec<(Key, Option<NewValue>)>,
     /// The values of its swaps' keys before the commit, as far as the group knows them.
     pub(crate) before: Vec<(Key, Option<Value>)>,
+    /// The expiries of the swapped keys that it has locked. They stay with the keys.
+    pub(crate) expiries: Vec<(Key, Date)>,
 }
-wire_struct!(SalvagedAttempt { txn, attempt, digest, since, transaction, writes, before });
+wire_struct!(SalvagedAttempt { txn, attempt, digest, since, transaction, writes, before, expiries });
 
 /// An item of another group's bundle on which a group has voted yes.
 #[derive(Clone, Debug, PartialEq)]
@@ -144,13 +146,15 @@ fn prepared(state: &LedgerState, held: &Participation) -> SalvagedAttempt {
     let scope = held.scope(&state.shards);
     let transaction = held.action.transaction();
     let evaluation = transaction.map(|transaction| evaluate_prepared(scope, transaction)).unwrap_or_default();
+    let before = values_before_swaps(transaction, &evaluation.replies, |key| scope.owns(key));
     SalvagedAttempt {
         txn: held.txn,
         attempt: held.attempt,
         digest: held.digest,
         since: Some(held.since),
         transaction: transaction.cloned(),
-        before: values_before_swaps(transaction, &evaluation.replies, |key| scope.owns(key)),
+        expiries: before.iter().filter_map(|(key, _)| Some((key.clone(), scope.entry(key)?.expires_at?))).collect(),
+        before,
         writes: evaluation.writes.into_entries().collect(),
     }
 }
@@ -164,6 +168,7 @@ fn committed(record: &CoordinatedTxn) -> SalvagedAttempt {
         since: None,
         transaction: transaction.cloned(),
         before: values_before_swaps(transaction, &record.swapped, |_| true),
+        expiries: Vec::new(),
         writes: Vec::new(),
     }
 }
@@ -186,7 +191,7 @@ wire_struct!(LostRows { what, count, from, to });
 pub(crate) struct KeyTable {
     pub(crate) shard: ShardId,
     pub(crate) version: KeysVersion,
-    pub(crate) rows: Vec<(Key, Value)>,
+    pub(crate) rows: Vec<(Key, KeyEntry)>,
     pub(crate) changes: Vec<Change>,
     /// For each queue of these: the greatest timestamp that it has dropped, and the keys that those changes may have
     /// had.
@@ -241,7 +246,7 @@ impl<'a> StateSalvager<'a> {
         let wanted = shards.filter(|shard| is_wanted(shard.id, shard.version()));
         let mut tables = Vec::new();
         for shard in wanted {
-            let rows = shard.keys().map(|(key, value)| (key.clone(), value.clone())).collect();
+            let rows = shard.keys().map(|(key, entry)| (key.clone(), entry.clone())).collect();
             let mut changes = Vec::new();
             let mut gaps = Vec::new();
             for (_, queue) in shard.key_changes().queues() {

@@ -6,9 +6,10 @@ use drachma_protocol::format::{NEXT, OLDEST};
 use drachma_protocol::ids::{Ballot, Epoch, Slot, TxnId};
 use drachma_protocol::log::lineage::Lineage;
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::model::Members;
+use drachma_protocol::model::{Members, Revision};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime, Moment, Timestamp};
+use drachma_protocol::wire::codec::wire_struct;
 
 use crate::admission::Admission;
 use crate::catalog::Catalog;
@@ -41,6 +42,33 @@ pub(crate) struct LedgerClock {
     pub(crate) members: Option<Members>,
     /// The timestamp of the last move from or to the group. It proves to a recovery that no data has moved since.
     pub(crate) moved: Timestamp,
+    pub(crate) ancestry: Ancestry,
+}
+
+/// The restores from which a cluster descends, as far as the revisions of keys depend on them.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Ancestry {
+    restores: u64,
+    /// The cut of the last restore.
+    cut: Timestamp,
+}
+wire_struct!(Ancestry { restores, cut });
+
+impl Ancestry {
+    fn of(genesis: &Genesis) -> Ancestry {
+        let cut = genesis.ancestors.last().map(|(_, cut)| *cut).unwrap_or_default();
+        Ancestry { restores: genesis.ancestors.len() as u64, cut }
+    }
+
+    /// The revision of a write in this cluster.
+    pub(crate) fn revision(self, timestamp: Timestamp) -> Revision {
+        Revision::of(timestamp, self.restores as usize)
+    }
+
+    /// The revision of an earlier write, unless it was restored. A backup does not say which cluster made it.
+    pub(crate) fn past_revision(self, timestamp: Timestamp) -> Option<Revision> {
+        (timestamp >= self.cut).then(|| self.revision(timestamp))
+    }
 }
 
 impl LedgerClock {
@@ -57,8 +85,9 @@ impl LedgerClock {
 
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(crate) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let LedgerClock { applied, time, date, last, leader, lineage, members, moved } = self;
+        let LedgerClock { applied, time, date, last, leader, lineage, members, moved, ancestry } = self;
         sum.row(b'g', &[applied, time, date, last, moved, &arrivals, leader, lineage, members, &capacity, &epoch]);
+        sum.row(b'g', &[ancestry]);
     }
 
     /// The moment that [`LedgerClock::tick`] would return. It never goes back.
@@ -140,7 +169,9 @@ impl LedgerState {
 
     /// The state before the first entry.
     pub(crate) fn initial(seed: u64, genesis: &Genesis, parts: usize) -> LedgerState {
-        LedgerState::new(seed, genesis.limits, Shards::new(seed, genesis, parts), parts)
+        let mut state = LedgerState::new(seed, genesis.limits, Shards::new(seed, genesis, parts), parts);
+        state.clock.ancestry = Ancestry::of(genesis);
+        state
     }
 
     pub fn view(&self) -> LedgerView<'_> {

@@ -235,7 +235,7 @@ fn transactions(rounds: usize) -> usize {
         (0..SINGLES as u64).map(|number| [key_of(GROUP, number), key_of(OTHER, number)]).collect();
     for round in 0..rounds {
         let command = |(number, keys): (usize, &[Key; 2])| {
-            let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: Value::from(round as i64) });
+            let put = |key: &Key| Operation::Put(Put::new(key.clone(), Value::from(round as i64)));
             let before = round.checked_sub(1).map(|before| Value::from(before as i64));
             let is = |key: &Key| Condition::Is(KeyCondition { key: key.clone(), value: before.clone() });
             let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);

@@ -345,7 +345,7 @@ impl ServingCoordinator {
                     let is_new_commit = result == TransferResult::Done(Outcome::Committed) && !replayed;
                     let payment = action.transaction().filter(|_| is_new_commit && self.requests.has_replies(request));
                     let replies = payment.map(|payment| merge_replies(payment, Vec::new()));
-                    let done = TransactionDone { result, replayed, replies, decision, waited_for: None };
+                    let done = TransactionDone { replayed, replies, decision, ..result.into() };
                     self.requests.finish(request, &done, cx.effects);
                 }
                 // Often only the bundle's own reservations were in the way, as when a payer sends more payments than it

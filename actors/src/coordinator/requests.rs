@@ -176,7 +176,7 @@ impl Requests {
     /// # Panics
     /// If the transfer already had a result.
     pub(super) fn finish(&mut self, waiter: RequestItem, done: &TransactionDone, effects: &mut Effects) {
-        let TransactionDone { result, replayed, decision, .. } = *done;
+        let TransactionDone { result, replayed, decision, revision, .. } = *done;
         // In a batch, no operation has a reply.
         let item = || TransactionItem { index: waiter.index, done: TransactionDone { replies: None, ..*done } };
         let open = self.open.get_mut(&waiter.request).expect("a request exists until all its transfers have results");
@@ -194,7 +194,11 @@ impl Requests {
             ResponseMode::Single => effects.reply(open.origin, Response::Transaction(done.clone())),
             ResponseMode::Late => effects.reply(open.origin, Response::Late(item())),
             ResponseMode::Whole | ResponseMode::AtOnce | ResponseMode::Transactions => {
-                if replayed || decision.is_some() || result != TransferResult::Done(Outcome::Committed) {
+                if replayed
+                    || decision.is_some()
+                    || revision.is_some()
+                    || result != TransferResult::Done(Outcome::Committed)
+                {
                     open.items.push(item());
                 }
                 open.deferred.remove(&waiter.index);

@@ -21,7 +21,7 @@ use drachma_protocol::message::client::{Call, RefusalReason, Refused, Request, R
 use drachma_protocol::message::command::{Command, Resolve, Verdict};
 use drachma_protocol::message::txn::{Resolved, TxnMessage, VoteKind};
 use drachma_protocol::model::{
-    Action, EncodedAction, Grant, Outcome, REQUESTERS_LIMIT, Reason, Reply, Transfer, TransferResult,
+    Action, EncodedAction, Grant, Outcome, REQUESTERS_LIMIT, Reason, Reply, Revision, Transfer, TransferResult,
 };
 use drachma_protocol::placement::Participants;
 use drachma_protocol::placement::account_locations::AccountLocator;
@@ -97,6 +97,12 @@ pub(super) struct Txn {
     pub(super) due: Option<Time>,
     // `None` between two attempts.
     pub(super) current: Option<AttemptState>,
+}
+
+/// What a decision tells the client besides the outcome.
+struct Results {
+    replies: Vec<Reply>,
+    revision: Option<Revision>,
 }
 
 /// What a new request finds under its id.
@@ -219,13 +225,7 @@ impl ServingCoordinator {
         }
         let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
         let decision = decided.decision().filter(|_| same);
-        AttachResult::Decided(TransactionDone {
-            result: TransferResult::Done(outcome),
-            replayed: same,
-            replies: None,
-            decision,
-            waited_for: None,
-        })
+        AttachResult::Decided(TransactionDone { replayed: same, decision, ..TransferResult::Done(outcome).into() })
     }
 
     // Begins a new attempt. Applied state shows that all earlier ones have ended.
@@ -285,7 +285,7 @@ impl ServingCoordinator {
         verdict: Verdict,
         leader: Ballot,
         at: Moment,
-        replies: Vec<Reply>,
+        Results { replies, revision }: Results,
         cx: &mut Context<'_>,
     ) {
         let (id, attempt) = key;
@@ -322,7 +322,7 @@ impl ServingCoordinator {
         let replies = (verdict == Verdict::Commit).then_some(replies);
         // The leader that proposed the decision reports the outcome as new.
         let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
-        self.finish(id, &TransactionDone { result, replayed, replies, decision, waited_for: None }, cx);
+        self.finish(id, &TransactionDone { replayed, replies, decision, revision, ..result.into() }, cx);
     }
 
     // Responds to the clients of an aborted attempt, or begins another one.
@@ -502,13 +502,13 @@ impl ServingRole for ServingCoordinator {
                     self.take_vote(txn, attempt.home, vote, at, values, cx);
                 }
             }
-            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies } => {
-                self.on_decided((txn, attempt), verdict, leader, at, replies, cx);
+            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies, revision } => {
+                self.on_decided((txn, attempt), verdict, leader, at, Results { replies, revision }, cx);
             }
-            TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
+            TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision, revision } => {
                 if self.abandon_attempt(txn, attempt, cx).is_some() {
                     let result = TransferResult::Done(outcome);
-                    self.finish(txn, &TransactionDone { result, replayed, replies, decision, waited_for: None }, cx);
+                    self.finish(txn, &TransactionDone { replayed, replies, decision, revision, ..result.into() }, cx);
                 }
             }
             TxnOutput::Denied { txn, attempt } => {

@@ -295,7 +295,7 @@ fn applied(command: Command) -> Vec<TxnOutput> {
         Command::Begin(Begin { txn, attempt, .. }) => vec![TxnOutput::Begun { txn, attempt }, voted(txn, attempt)],
         Command::Prepare(Prepare { txn, attempt, .. }) => vec![voted(txn, attempt)],
         Command::Decide(Decide { txn, attempt, verdict, at, replies }) => {
-            vec![TxnOutput::Decided { txn, attempt, verdict, leader: attempt.ballot, at, replies }]
+            vec![TxnOutput::Decided { txn, attempt, verdict, leader: attempt.ballot, at, replies, revision: None }]
         }
         Command::Resolve(Resolve { txn, attempt, .. }) => vec![TxnOutput::Resolved { txn, attempt }],
         Command::Forget(_) => Vec::new(),
@@ -363,7 +363,8 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     let operations = [reads_of(1, reads[0]), reads_of(2, reads[1])].concat();
     let value = Value::new(vec![0; VALUE_LIMIT]).expect("a value");
     let yields = |operations: std::ops::Range<usize>| -> Vec<OperationReply> {
-        let one = |operation| OperationReply { operation: operation as u32, reply: Reply::Value(Some(value.clone())) };
+        let one =
+            |operation| OperationReply { operation: operation as u32, reply: Reply::Value(Some(value.clone().into())) };
         operations.map(one).collect()
     };
     let own = yields(0..reads[0]);

@@ -127,7 +127,12 @@ impl TransactionBatch {
         let plain = |reply: &Reply| matches!(reply, Reply::Done(_));
         let replies = result.replies.as_deref().unwrap_or_default();
         let committed = result.result == TransferResult::Done(Outcome::Committed);
-        if !committed || result.replayed || result.decision.is_some() || !replies.iter().all(plain) {
+        if !committed
+            || result.replayed
+            || result.decision.is_some()
+            || result.revision.is_some()
+            || !replies.iter().all(plain)
+        {
             self.bytes += replies.iter().map(Reply::bytes).sum::<usize>();
             self.items.push(TransactionItem { index: self.next as u32, done: result });
         }

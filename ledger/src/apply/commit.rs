@@ -172,7 +172,8 @@ impl LedgerState {
             BeginRow::Known => {
                 let (outcome, replayed) = known.answer().expect("this row has an outcome");
                 let decision = names::stored_decision(self, txn, outcome);
-                TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision }
+                let revision = decoded.action.transaction().and_then(|whole| self.stored_revision(txn, whole, outcome));
+                TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision, revision }
             }
             BeginRow::Fresh | BeginRow::Again
                 if self.commits.has_too_many_unacknowledged(&begin.participants, self.limits.in_doubt_per_group) =>
@@ -351,6 +352,7 @@ impl LedgerState {
     /// Votes on an attempt whose accounts have headroom and whose locks are free. A yes vote reserves everything that
     /// it needs.
     fn vote_admitted(&mut self, mut held: Participation) -> VoteKind {
+        self.expire_keys_of(&held.needs);
         let scope = held.scope(&self.shards);
         let transaction = held.action.transaction();
         if transaction.is_some_and(|transaction| !self.admission.budget.try_admit(held.by, transaction)) {
@@ -521,6 +523,8 @@ impl LedgerState {
                 if keeps_replies {
                     self.replies.insert(txn, &replies, self.clock.date);
                 }
+                let writes_keys = action.transaction().is_some_and(Transaction::writes_keys);
+                done.revision = writes_keys.then(|| self.clock.ancestry.revision(stamp.timestamp));
                 done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
             let rejection = verdict.rejection();
@@ -532,7 +536,8 @@ impl LedgerState {
         // The record remains until all participants have acknowledged, so that a new leader can resend the decision.
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
-        outputs.push(ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
+        let revision = done.revision;
+        outputs.push(ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies, revision }));
         // The coordinator has already responded to the clients that began it.
         let already_reported = true;
         self.notify_requesters(&requesters, already_reported, &done, outputs);

@@ -15,7 +15,7 @@ use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use drachma_protocol::message::moves::{MoveCommand, MoveOutput};
 use drachma_protocol::message::step_batch::BatchedSteps;
-use drachma_protocol::model::{Action, Members, PeriodFence};
+use drachma_protocol::model::{Action, Key, Members, PeriodFence};
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::{Decode, DecodeError, Reader};
@@ -56,6 +56,8 @@ pub(crate) struct EntryCursor {
     members: Option<Members>,
     // Whether the first phase, which removes expired operations, is still running.
     expiring: bool,
+    // The keys that the second phase has yet to delete; `None` before it.
+    expired_keys: Option<std::vec::IntoIter<Key>>,
     // Decoded commands whose pages of the history are being read.
     ahead: VecDeque<DecodedCommand>,
     job: Option<ApplyJob>,
@@ -131,6 +133,7 @@ impl EntryCursor {
             start: None,
             members: None,
             expiring: true,
+            expired_keys: None,
             ahead: VecDeque::new(),
             job: None,
             buffers,
@@ -213,6 +216,8 @@ impl LedgerState {
         // command, and before the next item of a batch.
         if cursor.expiring {
             cursor.expiring = self.expire_one(outputs);
+        } else if let Some(key) = cursor.expired_keys.get_or_insert_with(|| self.expired_keys().into_iter()).next() {
+            self.expire_key(&key);
         } else if let Some(position) = self.admission.next_woken() {
             wake(self, position, outputs);
         } else if let Some(start) = cursor.start.take() {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Flags, Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Swap, Transaction, Transfer,
-    Transition, Value,
+    Flags, Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Put, Swap, Transaction,
+    Transfer, Transition,
 };
 use drachma_protocol::placement::ParticipantShare;
 use drachma_protocol::planted::planted;
@@ -15,12 +15,11 @@ use smallvec::SmallVec;
 use super::balances::BalanceLegs;
 use super::controls::PendingUpdates;
 use crate::admission::lock_set::AccountEffects;
-use crate::collections::small_map::SmallMap;
 use crate::history::footprint::{Footprint, LocalEffects, part_hash};
 use crate::meter::LoadSample;
 use crate::shards::AccountRef;
 use crate::shards::accounts::AccountLookup;
-use crate::shards::evaluate::{nested_operations, swapped};
+use crate::shards::evaluate::{KeyWrites, keeping_expiry, nested_operations, swapped};
 use crate::shards::own;
 use crate::shards::post::LocalPosting;
 use crate::shards::scope::ShardScope;
@@ -36,7 +35,7 @@ impl LedgerState {
         transaction: &Transaction,
         listed: Option<ParticipantShare<'_>>,
         effects: &AccountEffects,
-        writes: SmallMap<Key, Option<Value>>,
+        writes: KeyWrites,
         values: &[OperationReply],
         stamp: Stamp,
     ) -> Footprint {
@@ -63,7 +62,7 @@ impl LedgerState {
         &mut self,
         transaction: &Transaction,
         listed: Option<ParticipantShare<'_>>,
-        mut writes: SmallMap<Key, Option<Value>>,
+        mut writes: KeyWrites,
         values: &[OperationReply],
         stamp: Stamp,
     ) -> LocalEffects {
@@ -82,20 +81,26 @@ impl LedgerState {
         for (index, operation) in transaction.operations.iter().enumerate() {
             let Operation::Swap(Swap { left, right }) = operation else { continue };
             let Some(swapped) = swapped(values, index) else { continue };
-            writes.insert(left.clone(), swapped.right.clone());
-            writes.insert(right.clone(), swapped.left.clone());
+            for (key, value) in [(left, &swapped.right), (right, &swapped.left)] {
+                writes.insert(
+                    key.clone(),
+                    value.clone().map(|value| keeping_expiry(self.shards.scope(listed), key, value)),
+                );
+            }
         }
         let key_bytes_before = self.shards.key_sums().bytes;
         let empty_appends = keys_with_empty_appends(transaction);
-        for (key, value) in writes.into_entries() {
+        let revision = self.clock.ancestry.revision(stamp.timestamp);
+        for (key, new) in writes.into_entries() {
             if !self.shards.scope(listed).owns(&key) {
                 continue;
             }
             local.keys += 1;
             local.parts.insert(part_hash(&key));
-            if !empty_appends.contains(&key) || self.shards.value(&key) != value.as_ref() {
+            if !empty_appends.contains(&key) || self.shards.value(&key) != new.as_ref().map(|new| &new.value) {
                 self.history.meter.count(|| LoadSample::Key(self.shards.map().shard_of_key(&key)));
-                self.shards.set_key(&key, value, self.clock.applied, stamp);
+                let entry = new.map(|new| new.into_entry(revision, self.clock.date));
+                self.shards.set_key(&key, entry, self.clock.applied, stamp);
             }
         }
         // The values that are replaced are hashed once more.
@@ -166,14 +171,20 @@ fn unchanged_accounts(scope: ShardScope<'_>, transaction: &Transaction) -> u32 {
     transaction.operations.iter().filter(is_unchanged).count() as u32
 }
 
-/// The keys to which a transaction appends nothing. If that leaves a key as it is, its whole value need not go into the
+/// The keys to which a transaction appends nothing, and which it does not put or delete. If that leaves a key as it is, its whole value need not go into the
 /// stream again.
 fn keys_with_empty_appends(transaction: &Transaction) -> BTreeSet<&Key> {
     let appends = transaction
         .operations
         .iter()
         .filter_map(|operation| if let Operation::Append(put) = operation { Some(put) } else { None });
-    appends.filter(|put| put.value.as_bytes().is_empty()).map(|put| &put.key).collect()
+    let mut keys: BTreeSet<&Key> = appends.filter(|put| put.value.as_bytes().is_empty()).map(|put| &put.key).collect();
+    for operation in &transaction.operations {
+        if let Operation::Put(Put { key, .. }) | Operation::Delete(key) = operation {
+            keys.remove(key);
+        }
+    }
+    keys
 }
 
 /// Creates an account whose id is [`NotFound`](AccountLookup::NotFound).

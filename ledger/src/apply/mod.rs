@@ -28,6 +28,7 @@ mod departure;
 pub(crate) mod entry;
 mod execute;
 mod guards;
+mod key_expiry;
 mod names;
 mod needs;
 mod pending;

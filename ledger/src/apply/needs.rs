@@ -20,6 +20,7 @@ use crate::apply::transfer::{OperationError, check_content};
 use crate::history::records;
 use crate::shards::AccountRef;
 use crate::shards::accounts::{AccountLookup, AccountRow, SideChange};
+use crate::shards::keys;
 use crate::shards::pending::PendingRow;
 use crate::shards::scope::ShardScope;
 use crate::state::LedgerState;
@@ -46,6 +47,9 @@ struct KeyUse {
     key: Key,
     written: bool,
 }
+
+/// The oldest overdue keys of its shard that a scan examines. Those that are not locked are soon gone anyway.
+const OVERDUE_PER_SCAN: usize = 16;
 
 const OVERFLOW: OperationError = OperationError::Rejected(Rejection::new(Reason::Overflow));
 
@@ -266,6 +270,7 @@ impl<'a> LockSetBuilder<'a> {
             Operation::Read(account) => self.read(*account)?,
             // Never part of a transaction.
             Operation::List(_)
+            | Operation::Keys(_)
             | Operation::Record(_)
             | Operation::Label(_)
             | Operation::ReadHold(_)
@@ -277,6 +282,8 @@ impl<'a> LockSetBuilder<'a> {
 
     fn key(&mut self, key: &Key, written: bool) {
         if self.scope.owns(key) {
+            // An overdue key is deleted first, which is a write.
+            let written = written || keys::is_overdue(&self.state.shards, key, self.state.clock.date);
             self.keys.push(KeyUse { key: key.clone(), written });
         } else {
             self.elsewhere = true;
@@ -286,6 +293,12 @@ impl<'a> LockSetBuilder<'a> {
     fn range(&mut self, scan: &Scan) {
         if self.scope.owns(&scan.from) {
             self.others.push(Lock::Range(scan.clone()));
+            // Otherwise overlapping scans could keep these keys locked, and so alive.
+            let LedgerState { shards, clock, .. } = self.state;
+            let overdue = keys::overdue(shards, shards.map().shard_of_key(&scan.from), clock.date);
+            for key in overdue.take(OVERDUE_PER_SCAN).filter(|key| scan.covers(key)) {
+                self.key(key, true);
+            }
         } else {
             self.elsewhere = true;
         }

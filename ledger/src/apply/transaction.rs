@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::message::client::TransactionDone;
-use drachma_protocol::model::{ContentDigest, Decision, Outcome, Reason, Reply, Sides, TransferResult};
+use drachma_protocol::model::{
+    ContentDigest, Decision, Outcome, Reason, Reply, Revision, Sides, Transaction, TransferResult,
+};
 use drachma_protocol::time::LogTime;
 
 use super::decoded::DecodedTransaction;
@@ -18,6 +20,7 @@ use crate::admission::lock_set::LockSet;
 use crate::admission::order::{QueuePosition, Turn};
 use crate::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::apply::needs::LockSetBuilder;
+use crate::history::outcomes::StoredOutcome;
 use crate::history::records::EncodedRecord;
 use crate::output::ApplyOutput;
 use crate::shards::accounts::AccountLookup;
@@ -33,8 +36,7 @@ fn rejection_error(state: &LedgerState, needs: &LockSet, reason: Reason) -> Oper
 }
 
 fn committed(replies: Vec<Reply>, decision: Option<Decision>) -> TransactionDone {
-    let result = TransferResult::Done(Outcome::Committed);
-    TransactionDone { result, replayed: false, replies: Some(replies), decision, waited_for: None }
+    TransactionDone { replies: Some(replies), decision, ..TransferResult::Done(Outcome::Committed).into() }
 }
 
 impl LedgerState {
@@ -66,7 +68,7 @@ impl LedgerState {
         }
 
         // A retry gets the stored outcome, or joins the original request if that is still in progress.
-        if let Some(known) = self.known_result(txn, digest) {
+        if let Some(known) = self.known_result(txn, transaction, digest) {
             self.admission.budget.charge_bytes(author.number, known.replies.iter().flatten().map(Reply::bytes).sum());
             return Some(known);
         }
@@ -127,11 +129,26 @@ impl LedgerState {
     }
 
     /// The result of a transaction that was submitted before.
-    pub(crate) fn known_result(&self, txn: TxnId, digest: ContentDigest) -> Option<TransactionDone> {
+    pub(crate) fn known_result(
+        &self,
+        txn: TxnId,
+        transaction: &Transaction,
+        digest: ContentDigest,
+    ) -> Option<TransactionDone> {
         let (outcome, replayed) = self.view().prior_outcome(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.get(txn) } else { None };
         let decision = names::stored_decision(self, txn, outcome);
-        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision, waited_for: None })
+        let revision = self.stored_revision(txn, transaction, outcome);
+        Some(TransactionDone { replayed, replies, decision, revision, ..TransferResult::Done(outcome).into() })
+    }
+
+    /// The revision that a transaction with this stored outcome has given its keys, if that is known.
+    pub(super) fn stored_revision(&self, txn: TxnId, transaction: &Transaction, outcome: Outcome) -> Option<Revision> {
+        if outcome != Outcome::Committed || !transaction.writes_keys() {
+            return None;
+        }
+        let StoredOutcome::Row(row) = self.history.find(txn)? else { return None };
+        self.clock.ancestry.past_revision(row.at.timestamp)
     }
 
     /// Reconsiders a waiting transaction after a change.
@@ -168,7 +185,9 @@ impl LedgerState {
         };
         let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
         // Do not record rejections of read-only transactions: a retry runs them again.
-        if queued.transaction.writes() && done.result.is_outcome() {
+        // A revision that is gone never returns, so that rejection is final without a record.
+        let is_unrecorded = queued.transaction.is_unrecorded && rejection.reason == Reason::Condition;
+        if queued.transaction.writes() && done.result.is_outcome() && !is_unrecorded {
             let stamp = self.clock.stamp(queued.by, queued.txn);
             done.decision = names::record_decision(
                 self,
@@ -192,6 +211,7 @@ impl LedgerState {
         cached: Option<&EncodedRecord>,
     ) -> TransactionDone {
         let QueuedTransaction { txn, ref transaction, digest, by } = *queued;
+        self.expire_keys_of(needs);
         let scope = self.shards.scope(None);
         let mut evaluation = Evaluation::default();
         let checked = check_pending_transfers(scope, &self.history, transaction, self.clock.date)
@@ -203,14 +223,15 @@ impl LedgerState {
         }
 
         // All checks have passed, and nothing below can fail.
-        let stamp = self.clock.stamp(by, txn);
+        let stamp = self.clock.stamp(by, if transaction.is_unrecorded { TxnId::unrecorded(txn.id) } else { txn });
         let footprint = self.execute(transaction, None, &needs.effects, evaluation.writes, &evaluation.replies, stamp);
         let replies = merge_replies(transaction, evaluation.replies);
         let mut decision = None;
-        if transaction.writes() {
+        if transaction.writes() && !transaction.is_unrecorded {
             decision = names::record_decision(self, digest, Some(transaction), None, cached, Some(footprint), stamp);
             self.replies.insert(txn, &replies, self.clock.date);
         }
-        committed(replies, decision)
+        let revision = transaction.writes_keys().then(|| self.clock.ancestry.revision(stamp.timestamp));
+        TransactionDone { revision, ..committed(replies, decision) }
     }
 }

@@ -299,8 +299,8 @@ impl BackupPart {
             BackupPart::Changes(_) => {}
             // A scan is ahead of the changes, so it would spoil the keys that have no gap.
             BackupPart::Keys(page) => {
-                for (key, value) in page.rows.iter().filter(|(key, _)| books.lost.has(key)) {
-                    books.keys.set(key, Some(value));
+                for (key, entry) in page.rows.iter().filter(|(key, _)| books.lost.has(key)) {
+                    books.keys.set(key, Some(entry));
                 }
             }
             BackupPart::Check(check) => {
@@ -386,7 +386,7 @@ pub struct BackupTip {
     pub end: Timestamp,
     /// The backup contains all changes dated before this.
     pub complete: Date,
-    /// The timestamp of its last row.
+    /// The timestamp of its last row that the cluster keeps permanently, and so can prove. Changes of keys may follow.
     pub newest: Timestamp,
     /// Its `end` at the last check; 0 before the first.
     pub checked: Timestamp,
@@ -435,7 +435,8 @@ impl BackupTip {
                 }
                 self.end = *until;
                 self.complete = self.complete.max(*complete);
-                self.newest = rows.last().map_or(self.newest, |row| row.at.timestamp);
+                let last = rows.iter().rfind(|row| !matches!(row.what, ChangeContent::Key(_)));
+                self.newest = last.map_or(self.newest, |row| row.at.timestamp);
                 if trimmed.is_some() {
                     self.keys = KeyState::Missing(Nothing {});
                 }

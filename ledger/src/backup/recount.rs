@@ -294,7 +294,7 @@ mod tests {
         for row in history() {
             books.apply(&[row]).unwrap();
         }
-        books.keys.extend(keys.into_iter().map(|put| (put.key, put.value)));
+        books.keys.extend(keys.into_iter().map(|put| (put.key, put.value.into())));
         let mut recount = Recount::new(books.closings());
         let mut journal = PostingJournal::opening(&origin, &books);
         for rows in history().chunks(5) {
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_recount_uses_the_kept_chart_or_else_the_latest() {
-        let latest = Put { key: Chart::key(LEDGER), value: chart(2).to_value() };
+        let latest = Put::new(Chart::key(LEDGER), chart(2).to_value());
         let (_, closings) = recounted([KeptClosing::new(fence(20), Some(chart(1))).put(), latest]);
         let first_lines = |kept: &KeptClosing| {
             let show = |request: &SumsRequest| {
@@ -327,7 +327,7 @@ mod tests {
         forged.keep(&forged.requests()[1], &BTreeMap::new());
         let (mut books, closings) = recounted([
             forged.put(),
-            Put { key: fence(50).key(), value: Value::from(7) },
+            Put::new(fence(50).key(), Value::from(7)),
             KeptClosing::new(fence(70), None).put(),
         ]);
         assert_eq!(books.replace_closings(&closings), [20, 50, 70].map(fence));

@@ -8,8 +8,8 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::StateCheck;
 use drachma_protocol::model::{
     Account, AppliedUpdate, Change, ChangeContent, Chart, Checksums, ClosingRequest, Condition, ContentDigest, Flags,
-    Freeze, HeldCondition, Key, KeyParts, LedgerSetting, MetadataPair, Operation, Outcome, PendingState,
-    PendingTransfer, PeriodFence, Put, Sides, Transaction, Transfer, Transition, UserName, Value, checksum,
+    Freeze, HeldCondition, Key, KeyEntry, KeyParts, LedgerSetting, MetadataPair, Operation, Outcome, PendingState,
+    PendingTransfer, PeriodFence, Put, Revision, Sides, Transaction, Transfer, Transition, UserName, Value, checksum,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::stream::OpeningWindows;
@@ -283,7 +283,7 @@ impl Replay {
     /// Removes the reserved keys that are malformed, or that no update accounts for, and returns them. No request
     /// can write such a key, but a forged backup may have one. Closings stay, because their totals are recomputed.
     pub fn remove_forged_keys(&mut self) -> Vec<Key> {
-        let forged = self.keys.iter().filter(|(key, value)| key.is_reserved() && !self.is_genuine(key, value));
+        let forged = self.keys.iter().filter(|(key, entry)| key.is_reserved() && !self.is_genuine(key, entry));
         let forged: Vec<Key> = forged.map(|(key, _)| key.clone()).collect();
         for key in &forged {
             self.keys.remove(key);
@@ -295,10 +295,13 @@ impl Replay {
     /// their periods, so a restored cluster must not close those for good on its own.
     pub fn remove_unfinished_closings(&mut self) -> Vec<PeriodFence> {
         let removed = self.keys.extract_if(.., |key, _| ClosingRequest::ledger_of(key).is_some());
-        removed.filter_map(|(key, value)| Some(ClosingRequest::from_entry(&key, &value)?.fence)).collect()
+        removed.filter_map(|(key, entry)| Some(ClosingRequest::from_entry(&key, &entry.value)?.fence)).collect()
     }
 
-    fn is_genuine(&self, key: &Key, value: &Value) -> bool {
+    fn is_genuine(&self, key: &Key, KeyEntry { value, expires_at, .. }: &KeyEntry) -> bool {
+        if expires_at.is_some() {
+            return false;
+        }
         if let Some(pair) = MetadataPair::of(key, Some(value)) {
             return self.with_metadata.contains(&(pair.ledger, pair.account));
         }
@@ -341,8 +344,9 @@ impl Replay {
     pub fn closings(&self) -> Vec<KeptClosing> {
         let closing = |fence: &PeriodFence| {
             let key = fence.key();
-            let kept = self.keys.get(&key).and_then(|value| KeptClosing::from_entry(&key, value));
-            let latest_chart = || self.keys.get(&Chart::key(fence.ledger)).and_then(Chart::from_value);
+            let kept = self.keys.get(&key).and_then(|entry| KeptClosing::from_entry(&key, &entry.value));
+            let latest_chart =
+                || self.keys.get(&Chart::key(fence.ledger)).and_then(|entry| Chart::from_value(&entry.value));
             kept.unwrap_or_else(|| KeptClosing::new(*fence, latest_chart()))
         };
         self.closings.iter().map(closing).collect()
@@ -353,15 +357,18 @@ impl Replay {
     pub fn replace_closings(&mut self, recomputed: &[KeptClosing]) -> Vec<PeriodFence> {
         let recomputed: BTreeMap<_, _> = recomputed.iter().map(|kept| (kept.fence.key(), kept)).collect();
         let mut wrong = Vec::new();
-        for (key, value) in &self.keys {
+        for (key, entry) in &self.keys {
             let Some(fence) = PeriodFence::of_key(key) else { continue };
-            match (KeptClosing::from_entry(key, value), recomputed.get(key)) {
+            match (KeptClosing::from_entry(key, &entry.value), recomputed.get(key)) {
                 (Some(kept), Some(right)) if kept.agrees_with(right) => {}
                 _ => wrong.push(fence),
             }
         }
-        self.keys.retain(|key, _| PeriodFence::of_key(key).is_none());
-        self.keys.extend(recomputed.into_iter().map(|(key, kept)| (key, kept.to_value())));
+        let old: BTreeMap<_, _> = self.keys.extract_if(.., |key, _| PeriodFence::of_key(key).is_some()).collect();
+        for (key, kept) in recomputed {
+            let revision = old.get(&key).map_or(Revision::INITIAL, |entry| entry.revision);
+            self.keys.insert(key, KeyEntry { value: kept.to_value(), revision, expires_at: None });
+        }
         wrong
     }
 
@@ -455,7 +462,7 @@ impl Replay {
                         .extend(decided.digest.map(|digest| (decided.id.id, digest)));
                 }
             }
-            ChangeContent::Key((key, value)) => self.keys.set(key, value.as_ref()),
+            ChangeContent::Key((key, entry)) => self.keys.set(key, entry.as_ref()),
             ChangeContent::Transition(transition) => match &**transition {
                 Transition::Created((new, _)) => {
                     if self.account_indexes.insert(new.id, self.accounts.len()).is_some() {
@@ -601,7 +608,7 @@ fn digest_of_holds<'a>(holds: impl IntoIterator<Item = &'a PendingTransfer>) -> 
 /// The transaction with which version 0.3.0 set a chart.
 fn old_chart_transaction(id: TransferId, ledger: u32, value: &Value) -> Transaction {
     let definition = HeldCondition { account: AccountId::of_ledger(ledger), amount: 0 };
-    let put = Put { key: LedgerSetting::Chart.key(ledger), value: value.clone() };
+    let put = Put::new(LedgerSetting::Chart.key(ledger), value.clone());
     Transaction::new(id, vec![Condition::PendingDebitsAtLeast(definition)], vec![Operation::Put(put)])
 }
 
@@ -689,7 +696,7 @@ mod tests {
             (tier(1, 2), text(), false),
             (tier(2, 1), text(), false),
         ] {
-            books.keys.insert(key.clone(), value);
+            books.keys.insert(key.clone(), value.into());
             assert_eq!(books.remove_forged_keys().is_empty(), is_kept, "{key:?}");
             assert_eq!(books.keys.contains_key(&key), is_kept);
         }
@@ -711,7 +718,7 @@ mod tests {
             let mut books = Replay::new(&origin);
             books.apply(&[Change { at: Moment::default(), txn, by: None, what }]).unwrap();
             // As from a scan, after a gap.
-            books.keys.insert(key, chart(code).to_value());
+            books.keys.insert(key, chart(code).to_value().into());
             (books.remove_forged_keys().len(), books.keys.len())
         };
         let committed = Outcome::Committed;

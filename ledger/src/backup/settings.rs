@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::model::{Change, ChangeContent, Key, Value};
+use drachma_protocol::model::{Change, ChangeContent, Key, KeyEntry};
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::wire_struct;
 
@@ -24,7 +24,7 @@ wire_struct!(SettingsSearch { end, keys });
 #[derive(Default)]
 struct Version {
     /// The first value that was found since, and the timestamp of the last change that it may include.
-    found: Option<(Value, Timestamp)>,
+    found: Option<(KeyEntry, Timestamp)>,
     /// The timestamp of the next update.
     replaced_at: Option<Timestamp>,
 }
@@ -41,8 +41,8 @@ impl SettingsSearch {
                 self.end = batch.until;
             }
             BackupPart::Keys(page) => {
-                for (key, value) in &page.rows {
-                    self.add_value(key, value, page.last);
+                for (key, entry) in &page.rows {
+                    self.add_entry(key, entry, page.last);
                 }
             }
             BackupPart::Check(_) => {}
@@ -52,8 +52,8 @@ impl SettingsSearch {
     /// In the rows of a transaction, updates come before keys.
     fn add_row(&mut self, row: &Change, cut: Timestamp) {
         let at = row.at.timestamp;
-        if let ChangeContent::Key((key, Some(value))) = &row.what {
-            self.add_value(key, value, at);
+        if let ChangeContent::Key((key, Some(entry))) = &row.what {
+            self.add_entry(key, entry, at);
         }
         let Some(updated) = row.what.updated() else { return };
         for key in updated.ledger_keys() {
@@ -65,22 +65,22 @@ impl SettingsSearch {
         }
     }
 
-    fn add_value(&mut self, key: &Key, value: &Value, last: Timestamp) {
+    fn add_entry(&mut self, key: &Key, entry: &KeyEntry, last: Timestamp) {
         let Some(version) = self.keys.get_mut(key) else { return };
         if version.found.is_none() && version.replaced_at.is_none() {
-            version.found = Some((value.detached(), last));
+            version.found = Some((entry.detached(), last));
         }
     }
 
     /// The keys whose values at the cut are certain.
-    pub fn finish(self) -> BTreeMap<Key, Value> {
+    pub fn finish(self) -> BTreeMap<Key, KeyEntry> {
         let mut certain = BTreeMap::new();
         for (key, Version { found, replaced_at }) in self.keys {
             // A scan is ahead of the changes, so it may have the value of the next update.
-            if let Some((value, last)) = found
+            if let Some((entry, last)) = found
                 && last < replaced_at.unwrap_or(self.end)
             {
-                certain.insert(key, value);
+                certain.insert(key, entry);
             }
         }
         certain

@@ -45,7 +45,7 @@ impl Footprint {
         for condition in &transaction.conditions {
             match condition {
                 Condition::Committed(name) => footprint.required.insert(name_hash(name.id())),
-                Condition::Is(_) | Condition::IsNot(_) => footprint.reads_keys = true,
+                Condition::Is(_) | Condition::IsNot(_) | Condition::Revision(_) => footprint.reads_keys = true,
                 _ => {}
             }
         }

@@ -91,8 +91,10 @@ fn change(state: &LedgerState, (at, txn, by): (Moment, TxnId, UserNumber), what:
 }
 
 /// A change of a key as a row of the stream.
-pub(crate) fn change_of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
-    change(state, (stamp.moment(), stamp.txn, stamp.by), ChangeContent::Key((key.clone(), value.clone())))
+pub(crate) fn change_of_key(state: &LedgerState, KeyChange { stamp, key, entry }: &KeyChange) -> Change {
+    let row = change(state, (stamp.moment(), stamp.txn, stamp.by), ChangeContent::Key((key.clone(), entry.clone())));
+    // An expiry is only kept under the key's last writer. No user has asked for it.
+    if row.is_key_expiry() { Change { by: None, ..row } } else { row }
 }
 
 /// A posting as a row of the stream, with the sides of `posted`.
@@ -390,14 +392,13 @@ fn may_read(state: &LedgerState, by: &Grant, row: &ChangeContent) -> bool {
 
 fn shard_keys(state: &LedgerState, request: &KeysRequest, mut budget: ScanBudget) -> ShardKeys {
     let mut page = ShardKeys { rows: Vec::new(), next: None, last: state.clock.last };
-    let all = keys::from(&state.shards, request.shard, request.from.as_ref());
-    for (_, key, value) in all.take_while(|(shard, ..)| *shard == request.shard) {
+    for (key, entry) in keys::of_shard(&state.shards, request.shard, request.from.as_ref()) {
         if budget.is_spent() {
             page.next = Some(key.clone());
             break;
         }
-        budget.spend(RUNS_PER_ROW, ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
-        page.rows.push((key.clone(), value.clone()));
+        budget.spend(RUNS_PER_ROW, ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len());
+        page.rows.push((key.clone(), entry.clone()));
     }
     page
 }

@@ -110,7 +110,7 @@ fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
             }
         }
     }
-    let left_out = changed.iter().filter_map(|key| Some(checksum::of_key(key, shards.value(key)?)));
+    let left_out = changed.iter().filter_map(|key| Some(checksum::of_key(key, shards.entry(key)?)));
     let digest = left_out.fold(shards.key_sums().digest, u128::wrapping_sub);
     Some(KeysCheck { digest, changed: changed.into_iter().collect() })
 }

@@ -177,11 +177,10 @@ impl LedgerView<'_> {
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::Ledger::query_as_of).
     pub fn must_wait(self, operations: &[Operation], by: &Grant, requested_at: Date) -> bool {
-        operations.iter().any(|operation| {
-            matches!(
-                operation,
-                Operation::List(list) if awaits_decision(self.state, list, by, requested_at)
-            )
+        operations.iter().any(|operation| match operation {
+            Operation::List(list) => awaits_decision(self.state, list, by, requested_at),
+            Operation::Keys(list) => super::key_list::awaits_decision(self.state, list, by, requested_at),
+            _ => false,
         })
     }
 }

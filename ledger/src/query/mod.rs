@@ -11,6 +11,7 @@ mod cursor;
 mod directory;
 pub(crate) mod export;
 mod holds;
+mod key_list;
 mod lists;
 mod load;
 pub(crate) mod names;
@@ -54,9 +55,9 @@ impl<'a> LedgerView<'a> {
         self.state.admission.queue().next_expiry()
     }
 
-    /// The date at which the first pending transfer expires.
+    /// The date at which the first pending transfer or key expires.
     pub fn next_due(self) -> Option<Date> {
-        reserve::next_due(&self.state.shards)
+        reserve::next_due(&self.state.shards).into_iter().chain(self.state.next_key_expiry()).min()
     }
 
     pub fn used(self) -> Capacity {

@@ -135,13 +135,13 @@ impl LedgerView<'_> {
         let mut page = KeysPage { rows: Vec::new(), next: None, applied: self.state.clock.applied };
         let limit = (call.limit as usize).min(PAGE_LIMIT);
         let mut bytes = 0;
-        for (shard, key, value) in keys::from(&self.state.shards, call.shard, call.from.as_ref()) {
-            bytes += ROW_BYTES + key.as_bytes().len() + value.as_bytes().len();
+        for (shard, key, entry) in keys::from(&self.state.shards, call.shard, call.from.as_ref()) {
+            bytes += ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len();
             if page.rows.len() == limit || bytes > REPLIES_LIMIT {
                 page.next = Some((shard, key.clone()));
                 break;
             }
-            page.rows.push((key.clone(), value.clone()));
+            page.rows.push((key.clone(), entry.clone()));
         }
         page
     }

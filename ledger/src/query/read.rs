@@ -10,7 +10,7 @@ use drachma_protocol::planted::planted;
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::Nothing;
 
-use super::{lists, rows};
+use super::{key_list, lists, rows};
 use crate::admission::locks::Lock;
 use crate::commit::bundles::Bundles;
 use crate::history::outcomes::PriorOutcome;
@@ -86,7 +86,7 @@ impl LedgerView<'_> {
             let one = match operation {
                 Operation::Get(key) if self.state.shards.owns(key) && !is_locked(Lock::Shared(key.clone())) => {
                     VersionedReply {
-                        reply: Reply::Value(self.state.shards.value(key).cloned()),
+                        reply: Reply::Value(self.state.shards.entry(key).cloned()),
                         version: self.state.shards.versions().of_key(key),
                     }
                 }
@@ -117,6 +117,10 @@ impl LedgerView<'_> {
                 },
                 Operation::List(list) => match page(self, list, by, requested_at, &mut row_budget) {
                     Ok(found) => found,
+                    Err(state) => return state,
+                },
+                Operation::Keys(list) => match key_list::page(self.state, list, by, requested_at) {
+                    Ok(page) => VersionedReply { reply: Reply::Keys(page), version: self.state.applied() },
                     Err(state) => return state,
                 },
                 // Rows never change, and a pending transfer never returns to a state, so the reply is its own version.

@@ -20,7 +20,7 @@ use drachma_protocol::log::record::{RecoveredLog, RememberedAck};
 use drachma_protocol::message::changes::{PAGE_BYTES, StreamOrigin};
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
-    Account, Change, ChangeContent, Key, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName, Value,
+    Account, Change, ChangeContent, Key, KeyEntry, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::planted::planted;
@@ -178,22 +178,22 @@ pub enum SalvageBlock {
     /// Rows in the order of the replica's history, each with its sides in the group.
     Rows(Vec<SalvagedRow>),
     /// Keys of one shard, sorted.
-    Keys(Vec<(Key, Value)>),
+    Keys(Vec<(Key, KeyEntry)>),
     /// Accounts, after the tail.
     Accounts(Vec<Account>),
 }
 wire_enum!(SalvageBlock { 1 => Rows, 2 => Keys, 3 => Accounts });
 
-pub(super) fn pages(rows: impl IntoIterator<Item = (Key, Value)>) -> Vec<Vec<(Key, Value)>> {
+pub(super) fn pages(rows: impl IntoIterator<Item = (Key, KeyEntry)>) -> Vec<Vec<(Key, KeyEntry)>> {
     let mut pages = Vec::<Vec<_>>::new();
     let mut bytes_left = 0usize;
-    for (key, value) in rows {
+    for (key, entry) in rows {
         if bytes_left == 0 {
             pages.push(Vec::new());
             bytes_left = PAGE_BYTES;
         }
-        bytes_left = bytes_left.saturating_sub(ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
-        pages.last_mut().expect("a page was just begun").push((key, value));
+        bytes_left = bytes_left.saturating_sub(ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len());
+        pages.last_mut().expect("a page was just begun").push((key, entry));
     }
     pages
 }
@@ -566,8 +566,8 @@ impl BackupCollector {
             gaps: vec![(last, KeyParts::default())],
         };
         let mut tables: Vec<KeyTable> = (0..self.layout.shards() as u16).map(empty).collect();
-        for (key, value) in self.books.keys {
-            tables[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, value));
+        for (key, entry) in self.books.keys {
+            tables[usize::from(self.layout.shard_of_key(&key).0)].rows.push((key, entry));
         }
         self.writer.write_keys(tables, false, &mut emit)?;
         self.writer.finish(&mut emit)

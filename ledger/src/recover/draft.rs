@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
 use drachma_protocol::model::{
-    AccountClosure, Change, ChangeContent, ContentDigest, Decision, Flags, Key, Label, Operation, Outcome,
+    AccountClosure, Change, ChangeContent, ContentDigest, Decision, Flags, Key, KeyEntry, Label, Operation, Outcome,
     OutcomeChange, PendingRef, PendingState, PendingTransfer, PlaceHold, Posting, PostingKind, Record, Sides,
-    Transaction, Transfer, Transition, UserName, Value,
+    Transaction, Transfer, Transition, UserName,
 };
 use drachma_protocol::stream::rank;
 use drachma_protocol::time::Moment;
@@ -46,7 +46,7 @@ pub(super) struct RowCopy {
 }
 
 pub(super) struct KeyWrite {
-    pub(super) value: Option<Value>,
+    pub(super) entry: Option<KeyEntry>,
     /// Where the write was found. Empty if it was derived from the transaction's operations.
     pub(super) origins: Vec<RowSource>,
 }
@@ -175,8 +175,8 @@ impl DraftTransaction {
                 draft.footprint = Some(footprint);
             }
             match change.what {
-                ChangeContent::Key((key, value)) => {
-                    draft.writes.entry(key).or_insert(KeyWrite { value, origins: Vec::new() }).origins.push(origin);
+                ChangeContent::Key((key, entry)) => {
+                    draft.writes.entry(key).or_insert(KeyWrite { entry, origins: Vec::new() }).origins.push(origin);
                 }
                 row => {
                     // In the rows of an old backup, a transaction may have several postings under one id.
@@ -265,14 +265,25 @@ impl DraftTransaction {
         posted.all(|posted| transfers.iter().all(|transfer| transfer.id != posted.id || *transfer == posted))
     }
 
+    /// Whether it is the expiry of a key or an unrecorded write, which have no outcome and so no footprint.
+    pub(super) fn is_unrecorded(&self) -> bool {
+        self.txn.is_unrecorded() && self.rows.is_empty()
+    }
+
+    pub(super) fn is_key_expiry(&self) -> bool {
+        self.is_unrecorded()
+            && self.writes.iter().all(|(key, write)| write.entry.is_none() && key.expiry_id() == self.txn.id)
+    }
+
     /// Whether a single row describes the whole transaction. That is true of a rejection, a single transfer, an expiry,
-    /// and an account that is created outside a transaction.
+    /// an unrecorded write, and an account that is created outside a transaction.
     pub(super) fn is_single_row(&self) -> bool {
-        self.rows.iter().any(|row| match row {
-            ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
-            ChangeContent::Outcome(decided) => decided.outcome != Outcome::Committed,
-            _ => self.txn.id == TransferId(0) || row.hold().is_some_and(|hold| hold.state == PendingState::Expired),
-        })
+        self.is_unrecorded()
+            || self.rows.iter().any(|row| match row {
+                ChangeContent::Posted(posting) => posting.kind != PostingKind::Within,
+                ChangeContent::Outcome(decided) => decided.outcome != Outcome::Committed,
+                _ => self.txn.id == TransferId(0) || row.hold().is_some_and(|hold| hold.state == PendingState::Expired),
+            })
     }
 
     /// Whether it has its outcome, and all other permanent rows that its footprint counts.

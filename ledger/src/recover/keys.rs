@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::ShardId;
 use drachma_protocol::message::changes::ShardKeys;
-use drachma_protocol::model::{Key, KeyParts, Operation, Transaction, Value};
+use drachma_protocol::model::{Key, KeyEntry, KeyParts, Operation, Revision, Transaction};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::Timestamp;
@@ -27,6 +27,7 @@ use super::evidence::FoundAttempt;
 use super::finding::RecoveryFinding;
 use super::plan::{SalvageSource, SourceOwners};
 use crate::history::footprint::{LocalEffects, part_hash};
+use crate::shards::evaluate::NewValue;
 
 #[derive(Clone, Copy)]
 pub(super) struct BaseCopy<'a> {
@@ -63,9 +64,9 @@ impl BaseCopy<'_> {
 /// The last known writes of a key. A timestamp of 0 means none.
 #[derive(Clone, Default)]
 struct LastWrites {
-    /// The last write that is kept, its value, and whether it follows all writes in the base.
+    /// The last write that is kept, its entry, and whether it follows all writes in the base.
     kept: Timestamp,
-    value: Option<Value>,
+    entry: Option<KeyEntry>,
     is_after_base: bool,
     /// The last write that is left out, and the last such write that the base reflects.
     left_out: Timestamp,
@@ -244,15 +245,18 @@ impl<'a> KeyRecovery<'a> {
         draft: &mut DraftTransaction,
         transaction: &Transaction,
         attempts: &[FoundAttempt<'_>],
+        revision: Revision,
     ) {
         // Collect the values that the participants computed, read and locked when they voted.
         let mut derived = BTreeMap::new();
         let mut before = BTreeMap::new();
         let mut locked = BTreeMap::new();
+        let mut expiries = BTreeMap::new();
         for FoundAttempt { source, attempt } in attempts {
             let is_valid =
                 |key: &Key| attempt.since.is_none_or(|since| self.is_as_voted(key, *source, since.timestamp));
             derived.extend(attempt.writes.iter().filter(|(key, _)| is_valid(key)).cloned());
+            expiries.extend(attempt.expiries.iter().filter(|(key, _)| is_valid(key)).cloned());
             for (key, value) in attempt.before.iter().filter(|(key, _)| is_valid(key)) {
                 if attempt.since.is_some() {
                     locked.insert(key, value);
@@ -267,17 +271,20 @@ impl<'a> KeyRecovery<'a> {
         let mut assigned = BTreeMap::new();
         for operation in &transaction.operations {
             match operation {
-                Operation::Put(put) => _ = assigned.insert(put.key.clone(), Some(put.value.clone())),
+                Operation::Put(put) => _ = assigned.insert(put.key.clone(), Some(NewValue::from(put))),
                 Operation::Delete(key) => _ = assigned.insert(key.clone(), None),
                 Operation::Append(append) => _ = assigned.remove(&append.key),
                 Operation::Add(add) => _ = assigned.remove(&add.key),
                 Operation::Swap(swap) => {
                     for (key, other) in [(&swap.left, &swap.right), (&swap.right, &swap.left)] {
                         // The other key must have got the value that this one still has.
-                        let given = draft.writes.get(other).map(|write| &write.value).or(before.get(key).copied());
-                        let is_unchanged = locked.get(key).is_some_and(|own| Some(*own) == given);
+                        let written = draft.writes.get(other).map(|write| write.entry.as_ref().map(|new| &new.value));
+                        let given = written.or(before.get(key).map(|value| value.as_ref()));
+                        let is_unchanged = locked.get(key).is_some_and(|own| Some(own.as_ref()) == given);
                         if let Some(value) = before.get(other).filter(|_| is_unchanged) {
-                            derived.insert(key.clone(), (*value).clone());
+                            let expires_at = expiries.get(key).copied();
+                            let new = (*value).clone().map(|value| NewValue { value, ttl: None, expires_at });
+                            derived.insert(key.clone(), new);
                         }
                     }
                 }
@@ -287,8 +294,9 @@ impl<'a> KeyRecovery<'a> {
 
         // A surviving write always takes precedence over a derived one.
         assigned.retain(|key, _| self.is_base_before(key, draft.at.timestamp));
-        for (key, value) in derived.into_iter().chain(assigned) {
-            draft.writes.entry(key).or_insert(KeyWrite { value, origins: Vec::new() });
+        for (key, new) in derived.into_iter().chain(assigned) {
+            let entry = new.map(|new| new.into_entry(revision, draft.at.date));
+            draft.writes.entry(key).or_insert(KeyWrite { entry, origins: Vec::new() });
         }
     }
 
@@ -304,7 +312,7 @@ impl<'a> KeyRecovery<'a> {
             let writes = self.writes_mut(key);
             assert!(writes.kept <= draft.at.timestamp, "the writes to a key are kept in timestamp order");
             writes.kept = draft.at.timestamp;
-            writes.value.clone_from(&write.value);
+            writes.entry.clone_from(&write.entry);
             writes.is_after_base = is_after_base;
         }
     }
@@ -335,8 +343,8 @@ impl<'a> KeyRecovery<'a> {
     pub(super) fn correct(
         &self,
         shard: ShardId,
-        keys: &mut BTreeMap<Key, Value>,
-        saved: &BTreeMap<Key, Value>,
+        keys: &mut BTreeMap<Key, KeyEntry>,
+        saved: &BTreeMap<Key, KeyEntry>,
     ) -> Vec<RecoveryFinding> {
         let mut findings = Vec::new();
         let mut suspects: BTreeSet<Key> =
@@ -353,9 +361,9 @@ impl<'a> KeyRecovery<'a> {
         for key in suspects {
             let writes = self.writes_of(&key);
             let dropped = self.base(&key).map_or(Timestamp(0), |base| base.dropped_until(&key));
-            let value = if writes.is_after_base || writes.kept >= dropped {
+            let entry = if writes.is_after_base || writes.kept >= dropped {
                 // The last kept write is known, and no hidden write can follow it.
-                writes.value
+                writes.entry
             } else if writes.left_out_in_base.max(self.hidden_until(&key)) <= writes.kept {
                 // Nothing that is left out has overwritten the last kept write, so the base is right.
                 continue;
@@ -364,11 +372,11 @@ impl<'a> KeyRecovery<'a> {
                 saved.get(&key).cloned()
             } else {
                 // The right value is unknown. Remove the key rather than keep a wrong value.
-                findings.push(RecoveryFinding::LostKey(key.clone(), keys.get(&key).cloned()));
+                findings.push(RecoveryFinding::LostKey(key.clone(), keys.get(&key).map(|entry| entry.value.clone())));
                 None
             };
-            match value {
-                Some(value) => keys.insert(key, value),
+            match entry {
+                Some(entry) => keys.insert(key, entry),
                 None => keys.remove(&key),
             };
         }
@@ -377,7 +385,7 @@ impl<'a> KeyRecovery<'a> {
 }
 
 /// The pages of a scan of one shard. There is at least one.
-pub(super) fn scan(keys: BTreeMap<Key, Value>, last: Timestamp) -> Vec<ShardKeys> {
+pub(super) fn scan(keys: BTreeMap<Key, KeyEntry>, last: Timestamp) -> Vec<ShardKeys> {
     let mut scan = Vec::new();
     let mut pages = pages(keys).into_iter().peekable();
     while scan.is_empty() || pages.peek().is_some() {

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, ClusterId, GroupId, ShardId, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::model::{
-    Account, AccountName, Change, ChangeContent, Flags, Key, KeyParts, Label, Outcome, OutcomeChange, PendingState,
-    PeriodFence, Record, Subject, Transaction, Transition, Value,
+    Account, AccountName, Change, ChangeContent, Flags, Key, KeyEntry, KeyParts, Label, Outcome, OutcomeChange,
+    PendingState, PeriodFence, Record, Subject, Transaction, Transition,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Moment, Timestamp};
@@ -448,7 +448,7 @@ impl<'a> Merge<'a> {
         let mut has_operations = true;
         if let Some(transaction) = transaction {
             draft.add_record(transaction);
-            self.keys.complete(draft, transaction, attempts);
+            self.keys.complete(draft, transaction, attempts, self.origin.revision_at(draft.at.timestamp));
             draft.execute((0..).zip(&transaction.operations), &transaction.labels, &self.books)?;
         } else if (may_lack_effects || is_held)
             && !planted!(Bug::RecoverIgnoresRecords)
@@ -505,6 +505,10 @@ impl<'a> Merge<'a> {
             draft.rows.iter().filter_map(ChangeContent::hold).filter(|hold| hold.state != PendingState::Open);
         if ended.any(|hold| self.books.open_hold(TxnId::from(&hold.transfer)).is_none()) {
             return false;
+        }
+        // Both depend on the key's last write: on its expiry, or on its revision.
+        if draft.is_unrecorded() {
+            return !self.keys.has_seen_other_values(draft);
         }
         let Some(footprint) = &draft.footprint else { return true };
         let Some(names) = footprint.required.all() else { return false };
@@ -605,6 +609,9 @@ impl<'a> Merge<'a> {
     /// still decide its id.
     fn leave_out(&mut self, draft: &DraftTransaction, cause: OmissionCause) {
         self.keys.leave_out(draft);
+        if draft.is_key_expiry() {
+            return; // No client has to send it again.
+        }
         let accounts: BTreeSet<AccountId> = draft.accounts().chain(draft.unchanged.iter().copied()).collect();
         self.progress.left_out_accounts.extend(&accounts);
         self.progress.has_left_out_unchanged |= draft.local.values().any(|local| local.unchanged > 0);
@@ -683,17 +690,17 @@ impl<'a> Merge<'a> {
 
         for shard in (0..self.origin.layout.shards() as u16).map(ShardId) {
             let mut keys = self.read_keys(self.keys.bases.get(&shard), read)?;
-            for (key, value) in self.read_keys(self.keys.replaced.get(&shard), read)? {
+            for (key, entry) in self.read_keys(self.keys.replaced.get(&shard), read)? {
                 if self.keys.is_unknown(&key) {
-                    keys.entry(key).or_insert(value);
+                    keys.entry(key).or_insert(entry);
                 }
             }
             let saved = self.read_keys(self.keys.backups.get(&shard), read)?;
             for finding in self.keys.correct(shard, &mut keys, &saved) {
                 out(MergeOutput::Finding(finding))?;
             }
-            for (key, value) in keys.extract_if(.., |key, _| self.is_total_of_open_period(key, &[])) {
-                out(MergeOutput::Finding(RecoveryFinding::LostKey(key, Some(value))))?;
+            for (key, entry) in keys.extract_if(.., |key, _| self.is_total_of_open_period(key, &[])) {
+                out(MergeOutput::Finding(RecoveryFinding::LostKey(key, Some(entry.value))))?;
             }
             for page in scan(keys, Timestamp(until.0 - 1)) {
                 out(MergeOutput::Part(BackupPart::Keys(page)))?;
@@ -709,7 +716,7 @@ impl<'a> Merge<'a> {
         &self,
         base: Option<&BaseCopy<'_>>,
         read: &mut impl FnMut(usize, u64) -> Result<SalvageBlock, E>,
-    ) -> Result<BTreeMap<Key, Value>, E> {
+    ) -> Result<BTreeMap<Key, KeyEntry>, E> {
         let mut keys = BTreeMap::new();
         let Some(base) = base else { return Ok(keys) };
         let salvage = self.sources[base.source].salvage;

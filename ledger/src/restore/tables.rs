@@ -104,10 +104,10 @@ pub(super) fn attach_shards(state: &mut LedgerState, genesis: &Genesis, books: &
             tables.holds += 1;
         }
     }
-    for (key, value) in &books.keys {
+    for (key, entry) in &books.keys {
         let shard = map.shard_of_key(key);
         let Some(tables) = own.get_mut(&shard) else { continue };
-        tables.import(state, shard, TableRow::key(key, Some(value), UserNumber::NONE))?;
+        tables.import(state, shard, TableRow::key(key, Some(entry), UserNumber::NONE))?;
     }
 
     let last_restored = Timestamp(cut_of(genesis).0.saturating_sub(1));
@@ -182,7 +182,7 @@ pub(super) fn compare(
         expected.outcomes = books.outcome_sum();
     }
     let own_keys = books.keys.iter().filter(|(key, _)| map.owner_of_key(key) == genesis.group);
-    let expected_keys = own_keys.map(|(key, value)| checksum::of_key(key, value)).fold(0, u128::wrapping_add);
+    let expected_keys = own_keys.map(|(key, entry)| checksum::of_key(key, entry)).fold(0, u128::wrapping_add);
 
     // Without the history and the opening balances, nothing may remain of the accounts. That covers the amounts of
     // holds, but not their dates, in which a valid backup's end of a hold may differ from its beginning.

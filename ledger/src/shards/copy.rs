@@ -17,7 +17,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::{AccountId, ShardId, Slot};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::moves::{ACCOUNTS_PER_MOVE_LIMIT, AccountMove, MOVED_HOLDS_LIMIT, ShardSummary};
-use drachma_protocol::model::{Account, Key, Sides, Value};
+use drachma_protocol::model::{Account, Key, KeyEntry, Sides};
 use drachma_protocol::placement::account_locations::{AccountLocator, MOVED_PER_SHARD_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::planted::planted;
@@ -58,14 +58,14 @@ pub(crate) enum TableRow {
 }
 wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange, 9 => Outcomes });
 
-/// A key, and unless it is deleted, its value and the user who wrote it last.
+/// A key, and unless it is deleted, its entry and the user who wrote it last.
 #[derive(Clone)]
 pub(crate) struct KeyRow {
     key: Key,
-    value: Option<Value>,
+    entry: Option<KeyEntry>,
     by: UserNumber,
 }
-wire_struct!(KeyRow { key, value; by });
+wire_struct!(KeyRow { key, entry; by });
 
 /// The accounts of a move that are not in their birth shards, and so cannot be derived from the layout. It is not sent
 /// for a shard without moved accounts.
@@ -119,8 +119,8 @@ impl TableRow {
         }
     }
 
-    pub(crate) fn key(key: &Key, value: Option<&Value>, by: UserNumber) -> TableRow {
-        TableRow::Key(KeyRow { key: key.clone(), value: value.cloned(), by })
+    pub(crate) fn key(key: &Key, entry: Option<&KeyEntry>, by: UserNumber) -> TableRow {
+        TableRow::Key(KeyRow { key: key.clone(), entry: entry.cloned(), by })
     }
 
     fn account(position: usize, (account, status): (Account, AccountRowStatus)) -> TableRow {
@@ -207,6 +207,7 @@ impl ShardImage {
             ledger_accounts: _,
             key_memory: _,
             closings: _,
+            key_expiries: _,
             keys,
             key_sums,
             key_changes,
@@ -309,8 +310,8 @@ impl ShardDiff {
             return Some(TableRow::Outcomes(self.new.outcomes));
         }
         match sorted::next_pair(&self.old.keys, &mut self.old_keys, &self.new.keys, &mut self.new_keys)? {
-            [Some(old), Some(new)] if old.value == new.value && old.by == new.by => None,
-            [_, Some(new)] => Some(TableRow::key(&new.key, Some(&new.value), new.by)),
+            [Some(old), Some(new)] if old.entry == new.entry && old.by == new.by => None,
+            [_, Some(new)] => Some(TableRow::key(&new.key, Some(&new.entry), new.by)),
             [old, None] => {
                 planted!(Bug::DeletionsLeftOut => None, else Some(TableRow::key(&old?.key, None, UserNumber::NONE)))
             }
@@ -405,7 +406,7 @@ impl<'a> ShardView<'a> {
         here.map(move |(position, row)| row.account(shard.controls.get(position)))
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a Value)> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
         self.shard.keys.from(None)
     }
 
@@ -511,9 +512,9 @@ impl ShardCopy {
                 Err("a pending transfer of another account, or too many")
             }
             TableRow::Key(row) if shards.map.shard_of_key(&row.key) != self.id => Err("a key of another shard"),
-            TableRow::Key(KeyRow { key, value, by }) => {
+            TableRow::Key(KeyRow { key, entry, by }) => {
                 planted!(Bug::UnequalCopyAccepted => if self.shard.key_sums.len == 1 { return Ok(()) }, else {});
-                self.shard.put_key(&key, value.as_ref().map(Value::detached), by);
+                self.shard.put_key(&key, entry.as_ref().map(KeyEntry::detached), by);
                 Ok(())
             }
             TableRow::Outcomes(sum) => {
@@ -680,7 +681,7 @@ impl SectionRows for CopiesSnapshot {
             CopyTable::Outcomes(sum) => TableRow::Outcomes(*sum),
             CopyTable::Accounts(rows, controls) => TableRow::account(row, controls.stored(row, rows.at(row))),
             CopyTable::Pending(rows) => TableRow::Pending((row as u64, frozen_row(rows, row))),
-            CopyTable::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].value), rows[row].by),
+            CopyTable::Keys(rows) => TableRow::key(&rows[row].key, Some(&rows[row].entry), rows[row].by),
             CopyTable::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };
         (period, row).encode(out);

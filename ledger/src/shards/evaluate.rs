@@ -2,11 +2,12 @@
 
 use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{
-    Action, Condition, KEY_LIMIT, Key, LedgerSetting, Operation, OperationReply, REPLIES_LIMIT, Reason, Rejection,
-    RejectionCause, Reply, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
+    Action, Condition, KEY_LIMIT, Key, KeyEntry, LedgerSetting, Operation, OperationReply, Put, REPLIES_LIMIT, Reason,
+    Rejection, RejectionCause, Reply, Revision, Subject, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
 use drachma_protocol::planted::planted;
-use drachma_protocol::wire::codec::Nothing;
+use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wire::codec::{Nothing, wire_struct};
 
 use super::accounts::AccountLookup;
 use super::keys;
@@ -14,13 +15,46 @@ use super::scope::ShardScope;
 use crate::collections::small_map::SmallMap;
 use crate::users::UserNumber;
 
+/// The new value of a key, before the commit gives it a revision and dates its lifetime.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct NewValue {
+    pub(crate) value: Value,
+    /// The lifetime that a put gives it.
+    pub(crate) ttl: Option<Span>,
+    /// Without a put: the expiry that it keeps.
+    pub(crate) expires_at: Option<Date>,
+}
+wire_struct!(NewValue { value; ttl, expires_at });
+
+impl NewValue {
+    /// Its entry after a commit with this revision, at this date.
+    pub(crate) fn into_entry(self, revision: Revision, today: Date) -> KeyEntry {
+        let expires_at = self.ttl.map(|ttl| (today + ttl).min(Date::LAST)).or(self.expires_at);
+        KeyEntry { value: self.value, revision, expires_at }
+    }
+}
+
+impl From<&Put> for NewValue {
+    fn from(put: &Put) -> NewValue {
+        NewValue { value: put.value.clone(), ttl: put.ttl, expires_at: None }
+    }
+}
+
+/// A value for a key that keeps its expiry.
+pub(crate) fn keeping_expiry(scope: ShardScope<'_>, key: &Key, value: Value) -> NewValue {
+    NewValue { value, ttl: None, expires_at: scope.entry(key).and_then(|entry| entry.expires_at) }
+}
+
+/// The new values of keys; `None` for a deletion.
+pub(crate) type KeyWrites = SmallMap<Key, Option<NewValue>>;
+
 /// The result of evaluating a transaction on the keys of this group.
 #[derive(Default)]
 pub(crate) struct Evaluation {
     /// Replies to the operations on local data, except for those that only return `Done`.
     pub(crate) replies: Vec<OperationReply>,
-    /// The new values of keys; `None` for a deletion. Does not include swaps, which may write values of other groups.
-    pub(crate) writes: SmallMap<Key, Option<Value>>,
+    /// Does not include swaps, which may write values of other groups.
+    pub(crate) writes: KeyWrites,
     /// The size of the replies, and of the stored values that appends copy.
     pub(crate) bytes: usize,
 }
@@ -77,9 +111,9 @@ pub(crate) fn key_growth(scope: ShardScope<'_>, transaction: &Transaction, evalu
     let bytes = |key: &Key, value: Option<&Value>| value.map_or(0, |value| keys::cost(key, value));
     let mut before = 0;
     let mut after = 0;
-    for (key, value) in evaluation.writes.iter() {
+    for (key, new) in evaluation.writes.iter() {
         before += bytes(key, scope.value(key));
-        after += bytes(key, value.as_ref());
+        after += bytes(key, new.as_ref().map(|new| &new.value));
     }
     for operation in &transaction.operations {
         let Operation::Swap(Swap { left, right }) = operation else { continue };
@@ -98,6 +132,11 @@ fn condition_holds(scope: ShardScope<'_>, condition: &Condition) -> bool {
     match condition {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),
         Condition::IsNot(is) => !scope.owns(&is.key) || scope.value(&is.key) != is.value.as_ref(),
+        Condition::Revision(required) => {
+            let has_revision =
+                |entry: &KeyEntry| planted!(Bug::RevisionUnchecked => true, else entry.revision == required.revision);
+            !scope.owns(&required.key) || scope.entry(&required.key).is_some_and(has_revision)
+        }
         _ => match condition.subject().and_then(Subject::account).map(|account| scope.lookup(account)) {
             Some(AccountLookup::Local(place)) => condition.holds_for(&scope.account(place)),
             _ => true,
@@ -111,8 +150,8 @@ fn evaluate_operation(
     operation: &Operation,
     Evaluation { writes, bytes, .. }: &mut Evaluation,
 ) -> Result<Option<Reply>, Reason> {
-    let current_value = |writes: &SmallMap<Key, Option<Value>>, key: &Key| {
-        writes.get(key).cloned().unwrap_or_else(|| scope.value(key).cloned())
+    let stored = |key: &Key| {
+        scope.entry(key).map(|entry| NewValue { value: entry.value.clone(), ttl: None, expires_at: entry.expires_at })
     };
     let reply = match operation {
         Operation::Put(put) if scope.owns(&put.key) => {
@@ -121,7 +160,14 @@ fn evaluate_operation(
             if is_zone && scope.value(&put.key).is_some_and(|zone| *zone != put.value) {
                 return Err(Reason::ExistsDifferent);
             }
-            writes.insert(put.key.clone(), Some(put.value.clone()));
+            let new = planted!(
+                Bug::RenewalKeepsExpiry => match scope.entry(&put.key).and_then(|old| old.expires_at) {
+                    Some(_) => keeping_expiry(scope, &put.key, put.value.clone()),
+                    None => put.into(),
+                },
+                else put.into()
+            );
+            writes.insert(put.key.clone(), Some(new));
             return Ok(None);
         }
         Operation::Delete(key) if scope.owns(key) => {
@@ -130,23 +176,20 @@ fn evaluate_operation(
         }
         Operation::Append(put) if scope.owns(&put.key) => {
             // Take the value out, so that only the first append to a key copies it.
-            let before = writes.remove(&put.key).unwrap_or_else(|| {
-                let stored = scope.value(&put.key);
-                *bytes += stored.map_or(0, |value| value.as_bytes().len());
-                stored.cloned()
-            });
-            let value = before.unwrap_or_default().extended(&put.value).ok_or(Reason::TooLarge)?;
+            let before = writes
+                .remove(&put.key)
+                .unwrap_or_else(|| stored(&put.key).inspect(|stored| *bytes += stored.value.as_bytes().len()));
+            let before = before.unwrap_or_default();
+            let value = before.value.extended(&put.value).ok_or(Reason::TooLarge)?;
             let length = value.as_bytes().len() as u64;
-            writes.insert(put.key.clone(), Some(value));
+            writes.insert(put.key.clone(), Some(NewValue { value, ..before }));
             Reply::Length(length)
         }
         Operation::Add(add) if scope.owns(&add.key) => {
-            let before = match current_value(writes, &add.key) {
-                None => 0,
-                Some(value) => value.number().ok_or(Reason::NotANumber)?,
-            };
-            let number = before.checked_add(add.delta).ok_or(Reason::Overflow)?;
-            writes.insert(add.key.clone(), Some(number.into()));
+            let before = writes.get(&add.key).cloned().unwrap_or_else(|| stored(&add.key));
+            let number = before.as_ref().map_or(Some(0), |before| before.value.number()).ok_or(Reason::NotANumber)?;
+            let number = number.checked_add(add.delta).ok_or(Reason::Overflow)?;
+            writes.insert(add.key.clone(), Some(NewValue { value: number.into(), ..before.unwrap_or_default() }));
             Reply::Number(number)
         }
         Operation::Swap(Swap { left, right }) => {
@@ -156,7 +199,7 @@ fn evaluate_operation(
             }
             Reply::Swapped(SwappedValues { left: side(left), right: side(right) })
         }
-        Operation::Get(key) if scope.owns(key) => Reply::Value(scope.value(key).cloned()),
+        Operation::Get(key) if scope.owns(key) => Reply::Value(scope.entry(key).cloned()),
         Operation::Scan(scan) if scope.owns(&scan.from) => Reply::Rows(keys::scan(scope.shards, scan)),
         Operation::Read(account) => match scope.lookup(*account) {
             AccountLookup::Local(place) => Reply::Account(scope.account(place)),
@@ -215,8 +258,8 @@ pub(crate) fn bytes_taken_over(
 ) -> usize {
     let cost_to_others = |key: &Key| keys::cost_to_others(scope.shards, key, by);
     let mut taken = 0;
-    for (key, value) in evaluation.writes.iter() {
-        taken += value.as_ref().map_or(0, |value| keys::cost(key, value).min(cost_to_others(key)));
+    for (key, new) in evaluation.writes.iter() {
+        taken += new.as_ref().map_or(0, |new| keys::cost(key, &new.value).min(cost_to_others(key)));
     }
     for operation in &transaction.operations {
         if let Operation::Swap(Swap { left, right }) = operation {
@@ -229,7 +272,7 @@ pub(crate) fn bytes_taken_over(
 /// An upper limit for [`key_growth`] that reads no stored key.
 pub(crate) fn max_key_growth(transaction: &Transaction, evaluation: &Evaluation) -> usize {
     let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
-    let written = evaluation.writes.iter().filter_map(|(key, value)| Some(keys::cost(key, value.as_ref()?)));
+    let written = evaluation.writes.iter().filter_map(|(key, new)| Some(keys::cost(key, &new.as_ref()?.value)));
     written.sum::<usize>() + swaps * (keys::KEY_OVERHEAD + KEY_LIMIT + VALUE_LIMIT)
 }
 

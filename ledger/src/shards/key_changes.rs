@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use drachma_protocol::ids::ShardId;
-use drachma_protocol::model::{Key, KeyParts, Value};
+use drachma_protocol::model::{Key, KeyEntry, KeyParts};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Date, Timestamp};
@@ -29,7 +29,7 @@ use crate::section::{InvalidRow, SectionRows};
 use crate::users::{Stamp, UserNumber};
 
 /// The memory of a change in bytes, apart from its key and value.
-const CHANGE_BYTES: u64 = 192;
+const CHANGE_BYTES: u64 = 224;
 
 /// Changes that are dropped in one step of an entry.
 const DROPPED_PER_STEP: usize = 16;
@@ -42,21 +42,25 @@ pub(crate) struct KeyChange {
     pub(crate) stamp: Stamp,
     pub(crate) key: Key,
     /// `None` for a deletion.
-    pub(crate) value: Option<Value>,
+    pub(crate) entry: Option<KeyEntry>,
 }
-wire_struct!(KeyChange { stamp, key, value });
+wire_struct!(KeyChange { stamp, key, entry });
 
 impl KeyChange {
     fn bytes(&self) -> u64 {
         CHANGE_BYTES
-            + (self.key.as_bytes().len() + self.value.as_ref().map_or(0, |value| value.as_bytes().len())) as u64
+            + (self.key.as_bytes().len() + self.entry.as_ref().map_or(0, |entry| entry.value.as_bytes().len())) as u64
     }
 
     /// Leaves out the user, whose number differs between groups.
     fn hash(&self, number: u64) -> u128 {
         let Stamp { date, timestamp, txn, by: _ } = self.stamp;
         let key = xxh3_128(self.key.as_bytes());
-        let content = self.value.as_ref().map_or(key, |value| xxh3_128_with_seed(value.as_bytes(), key as u64));
+        let content = self.entry.as_ref().map_or(key, |entry| {
+            // The timestamp stands for the revision.
+            let expiry = entry.expires_at.map_or(0, |date| date.0);
+            xxh3_128_with_seed(entry.value.as_bytes(), key as u64 ^ expiry)
+        });
         RowHasher::new(b'K')
             .put(&number.to_be_bytes())
             .put(&date.0.to_be_bytes())

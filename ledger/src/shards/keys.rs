@@ -1,16 +1,16 @@
 //! The keys and their values, by shard, in order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use drachma_protocol::ids::{ShardId, Slot};
-use drachma_protocol::model::{
-    ClosingRequest, Key, REPLIES_LIMIT, ROW_BYTES, SCAN_LIMIT, Scan, ScanRows, Value, checksum,
-};
+use drachma_protocol::model::{ClosingRequest, Key, KeyEntry, SCAN_LIMIT, Scan, ScanRows, Value, checksum};
+use drachma_protocol::planted::planted;
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::Encode;
 
 use super::key_changes::{self, KeyChange, Retention};
+use super::moves::MoveRestriction;
 use super::sorted::{Piece, Row, SortedKeys};
 use super::{Shard, Shards};
 use crate::collections::usage::UsageByUser;
@@ -19,8 +19,8 @@ use crate::section::{InvalidRow, SectionRows};
 use crate::users::{Stamp, UserNumber};
 
 /// The memory of a key beyond its bytes and those of its value: a row in a piece that may be half empty, and the
-/// reference counts and padding of two allocations.
-pub(crate) const KEY_OVERHEAD: usize = 256;
+/// reference counts and padding of two allocations. A key that expires takes up to 80 bytes more, in an index.
+pub(crate) const KEY_OVERHEAD: usize = 288;
 const _: () = assert!(2 * size_of::<Row>() + 2 * 48 <= KEY_OVERHEAD);
 
 /// The bytes that a key counts towards `[limits] key_bytes`.
@@ -31,7 +31,7 @@ pub(crate) fn cost(key: &Key, value: &Value) -> usize {
 /// The cost of a key if it counts for another user than this one, and otherwise 0.
 pub(crate) fn cost_to_others(shards: &Shards, key: &Key, user: UserNumber) -> usize {
     let row = shard_keys(shards, key).and_then(|rows| rows.row(key));
-    row.filter(|row| row.by != user && row.by != UserNumber::NONE).map_or(0, |row| cost(key, &row.value))
+    row.filter(|row| row.by != user && row.by != UserNumber::NONE).map_or(0, |row| cost(key, &row.entry.value))
 }
 
 /// Adds the memory of each user's keys to a digest. It decides outcomes, so replicas must agree on it.
@@ -53,9 +53,9 @@ pub(crate) fn closing_dates(shards: &Shards) -> &BTreeMap<u32, Date> {
 
 /// Updates such an index for the write of a reserved key.
 #[cold]
-fn index_closing(closings: &mut BTreeMap<u32, Date>, key: &Key, value: Option<&Value>) {
+fn index_closing(closings: &mut BTreeMap<u32, Date>, key: &Key, entry: Option<&KeyEntry>) {
     let Some(ledger) = ClosingRequest::ledger_of(key) else { return };
-    match value.and_then(|value| ClosingRequest::from_entry(key, value)) {
+    match entry.and_then(|entry| ClosingRequest::from_entry(key, &entry.value)) {
         Some(request) => closings.insert(ledger, request.fence.before),
         None => closings.remove(&ledger),
     };
@@ -72,8 +72,8 @@ pub(crate) struct KeySums {
 }
 
 impl KeySums {
-    fn of(key: &Key, value: &Value) -> KeySums {
-        KeySums { len: 1, bytes: size(key, value), digest: checksum::of_key(key, value) }
+    fn of(key: &Key, entry: &KeyEntry) -> KeySums {
+        KeySums { len: 1, bytes: size(key, &entry.value), digest: checksum::of_key(key, entry) }
     }
 
     fn add(&mut self, other: KeySums) {
@@ -96,6 +96,8 @@ pub(super) struct GroupKeys {
     memory: UsageByUser<UserNumber>,
     pub(super) retention: Retention,
     closings: BTreeMap<u32, Date>,
+    /// The first expiry of a key in each shard that has one.
+    due: BTreeSet<(Date, ShardId)>,
 }
 
 impl GroupKeys {
@@ -104,6 +106,7 @@ impl GroupKeys {
         self.sums.add(shard.key_sums);
         self.memory.add_all(&shard.key_memory);
         self.closings.extend(&shard.closings);
+        planted!(Bug::ExpiriesStayBehind => {}, else self.due.extend(shard.first_expiry(id)));
         self.retention.add(id, &shard.key_changes);
     }
 
@@ -112,27 +115,51 @@ impl GroupKeys {
         self.sums.sub(shard.key_sums);
         self.memory.remove_all(&shard.key_memory);
         self.closings.retain(|ledger, _| !shard.closings.contains_key(ledger));
+        if let Some(due) = shard.first_expiry(id) {
+            self.due.remove(&due);
+        }
         self.retention.remove(id, &shard.key_changes);
     }
 }
 
 impl Shard {
     /// Sets or removes a key, and returns its previous cost and user. The value must not be a slice of a larger buffer.
-    pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>, by: UserNumber) -> Option<(usize, UserNumber)> {
+    pub(super) fn put_key(
+        &mut self,
+        key: &Key,
+        entry: Option<KeyEntry>,
+        by: UserNumber,
+    ) -> Option<(usize, UserNumber)> {
         if key.is_reserved() {
-            index_closing(&mut self.closings, key, value.as_ref());
+            index_closing(&mut self.closings, key, entry.as_ref());
         }
-        if let Some(value) = &value {
-            self.key_sums.add(KeySums::of(key, value));
-            self.key_memory.add(by.owner(), cost(key, value));
+        let expires_at = entry.as_ref().and_then(|entry| entry.expires_at);
+        if let Some(entry) = &entry {
+            self.key_sums.add(KeySums::of(key, entry));
+            self.key_memory.add(by.owner(), cost(key, &entry.value));
         }
-        let (before, writer) = match value {
-            Some(value) => self.keys.insert(key, value, by)?,
-            None => self.keys.remove(key)?,
+        let replaced = match entry {
+            Some(entry) => self.keys.insert(key, entry, by),
+            None => self.keys.remove(key),
         };
+        if let Some(date) = replaced.as_ref().and_then(|(before, _)| before.expires_at) {
+            self.key_expiries.remove(&(date, key.clone()));
+        }
+        if let Some(date) = expires_at {
+            // The index shares the bytes of the row's key.
+            let row = self.keys.row(key).expect("the key was just inserted");
+            self.key_expiries.insert((date, row.key.clone()));
+        }
+
+        let (before, writer) = replaced?;
         self.key_sums.sub(KeySums::of(key, &before));
-        self.key_memory.remove(writer.owner(), cost(key, &before));
-        Some((cost(key, &before), writer))
+        self.key_memory.remove(writer.owner(), cost(key, &before.value));
+        Some((cost(key, &before.value), writer))
+    }
+
+    /// Its entry in [`GroupKeys::due`], if it has a key that expires.
+    fn first_expiry(&self, id: ShardId) -> Option<(Date, ShardId)> {
+        self.key_expiries.first().map(|(date, _)| (*date, id))
     }
 }
 
@@ -141,36 +168,54 @@ impl Shards {
         self.own.has(self.map.shard_of_key(key))
     }
 
+    /// The entry of a key that this group owns.
+    pub(crate) fn entry(&self, key: &Key) -> Option<&KeyEntry> {
+        shard_keys(self, key)?.get(key)
+    }
+
     /// The value of a key that this group owns.
     pub(crate) fn value(&self, key: &Key) -> Option<&Value> {
-        shard_keys(self, key)?.get(key)
+        self.entry(key).map(|entry| &entry.value)
     }
 
     /// Sets or removes a key, in the entry at `slot`, and records the change.
     ///
     /// # Panics
     /// If another group owns it.
-    pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot, stamp: Stamp) {
+    pub(crate) fn set_key(&mut self, key: &Key, entry: Option<KeyEntry>, slot: Slot, stamp: Stamp) {
         let id = self.map.shard_of_key(key);
-        let value = value.as_ref().map(Value::detached);
+        let entry = entry.as_ref().map(KeyEntry::detached);
         self.versions.touch_key(key, slot);
-        self.put_key(id, key, value.clone(), stamp.by);
-        key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value });
+        self.put_key(id, key, entry.clone(), stamp.by);
+        key_changes::record(self, id, KeyChange { stamp, key: key.detached(), entry });
     }
 
-    fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>, by: UserNumber) {
+    /// Removes a key without recording the change.
+    #[cfg(any(feature = "planted", debug_assertions))]
+    pub(crate) fn remove_silently(&mut self, key: &Key) {
+        self.put_key(self.map.shard_of_key(key), key, None, UserNumber::NONE);
+    }
+
+    fn put_key(&mut self, id: ShardId, key: &Key, entry: Option<KeyEntry>, by: UserNumber) {
         let shard = self.own.get_mut(id).expect("this group owns every key that it writes");
         if key.is_reserved() {
-            index_closing(&mut self.keys.closings, key, value.as_ref());
+            index_closing(&mut self.keys.closings, key, entry.as_ref());
         }
         self.keys.sums.sub(shard.key_sums);
-        if let Some(value) = &value {
-            self.keys.memory.add(by.owner(), cost(key, value));
+        if let Some(entry) = &entry {
+            self.keys.memory.add(by.owner(), cost(key, &entry.value));
         }
-        if let Some((freed, writer)) = shard.put_key(key, value, by) {
+        let was_due = shard.first_expiry(id);
+        if let Some((freed, writer)) = shard.put_key(key, entry, by) {
             self.keys.memory.remove(writer.owner(), freed);
         }
         self.keys.sums.add(shard.key_sums);
+        if shard.first_expiry(id) != was_due {
+            if let Some(due) = was_due {
+                self.keys.due.remove(&due);
+            }
+            self.keys.due.extend(shard.first_expiry(id));
+        }
     }
 
     /// Records that a key has become in doubt, or is no longer, in the entry at `slot`.
@@ -188,40 +233,59 @@ fn shard_keys<'a>(shards: &'a Shards, key: &Key) -> Option<&'a SortedKeys> {
     shards.own.get(shards.map.shard_of_key(key)).map(|shard| &shard.keys)
 }
 
-/// The last of the rows of a range below a part, up to its limit.
-pub(crate) fn last(shards: &Shards, scan: &Scan) -> Option<(Key, Value)> {
-    let rows = shard_keys(shards, &scan.from)?.from(Some(&scan.from));
-    let (key, value) = rows.take_while(|(key, _)| scan.covers(key)).take(scan.limit as usize).last()?;
-    Some((key.clone(), value.clone()))
+/// The user who wrote a key last.
+pub(crate) fn writer(shards: &Shards, key: &Key) -> UserNumber {
+    shard_keys(shards, key).and_then(|rows| rows.row(key)).map_or(UserNumber::NONE, |row| row.by)
 }
 
-/// The rows of a range, up to its limit, up to [`SCAN_LIMIT`] rows, and up to half of [`REPLIES_LIMIT`] bytes.
-pub(crate) fn scan(shards: &Shards, scan: &Scan) -> ScanRows {
-    let mut found = ScanRows::default();
-    let Some(rows) = shard_keys(shards, &scan.from) else { return found };
-    let limit = scan.limit.min(SCAN_LIMIT) as usize;
-    // The part itself is a key, too. Other parts with the same hash may be between it and the keys below it.
-    let below = Key::new(scan.from.part_prefix());
-    let is_part = scan.from.as_bytes() == scan.from.part();
-    let itself = rows.get(&scan.from).filter(|_| is_part).map(|value| (&scan.from, value));
-    let start = match &below {
-        Some(below) if *below > scan.from => Some(below),
-        Some(_) => Some(&scan.from),
-        None => None, // The part alone has the maximum length of a key.
-    };
-    let rest = start.into_iter().flat_map(|start| rows.from(Some(start)));
-    let rest = rest.take_while(|(key, _)| scan.covers(key));
+/// The shards with keys that expire, each with its first expiry, in the order of these. Frozen shards are left out,
+/// because the copy at their target would miss the deletion.
+pub(crate) fn due_shards(shards: &Shards) -> impl Iterator<Item = (Date, ShardId)> {
+    shards.keys.due.iter().copied().filter(|(_, id)| shards.shard_restriction([*id]) != Some(MoveRestriction::Frozen))
+}
 
-    let mut bytes = 0;
-    for (key, value) in itself.filter(|(key, _)| scan.covers(key)).into_iter().chain(rest) {
-        bytes += ROW_BYTES + key.as_bytes().len() + value.as_bytes().len();
-        if found.rows.len() == limit || bytes > REPLIES_LIMIT / 2 {
-            found.next = Some(key.clone());
-            break;
-        }
-        found.rows.push((key.clone(), value.clone()));
-    }
-    found
+/// The keys of a shard whose expiry is `today` or earlier, the oldest first.
+pub(crate) fn overdue(shards: &Shards, id: ShardId, today: Date) -> impl Iterator<Item = &Key> {
+    let expiries = shards.own.get(id).into_iter().flat_map(|shard| &shard.key_expiries);
+    expiries.take_while(move |(date, _)| *date <= today).map(|(_, key)| key)
+}
+
+/// Whether the expiry of a key is `today` or earlier. Looks the key up only if that is true of any in the group.
+#[inline]
+pub(crate) fn is_overdue(shards: &Shards, key: &Key, today: Date) -> bool {
+    shards.keys.due.first().is_some_and(|(first, _)| *first <= today)
+        && shards.entry(key).is_some_and(|entry| entry.is_overdue(today))
+}
+
+/// The rows of a scan's range, in order.
+fn covered<'a>(shards: &'a Shards, scan: &'a Scan) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> {
+    // The part itself is a key, too. Other parts may sort between it and the keys below it: `a`, `a-1`, `a/1`.
+    let is_part = scan.from.as_bytes() == scan.from.part();
+    let itself = is_part.then(|| shards.entry(&scan.from)).flatten().map(|entry| (&scan.from, entry));
+    // There is no key below a part that has the maximum length of a key.
+    let start = if is_part { Key::new(scan.from.part_prefix()) } else { Some(scan.from.clone()) };
+    let below = start.map(|start| of_shard(shards, shards.map.shard_of_key(&start), Some(&start)));
+    itself.into_iter().chain(below.into_iter().flatten()).take_while(|(key, _)| scan.covers(key))
+}
+
+/// The last of the rows of a range, up to its limit.
+pub(crate) fn last(shards: &Shards, scan: &Scan) -> Option<(Key, Value)> {
+    let (key, entry) = covered(shards, scan).take(scan.limit as usize).last()?;
+    Some((key.clone(), entry.value.clone()))
+}
+
+/// A [page](ScanRows::page) of the rows of a range, up to its limit, and up to [`SCAN_LIMIT`] rows.
+pub(crate) fn scan(shards: &Shards, scan: &Scan) -> ScanRows {
+    ScanRows::page(covered(shards, scan), scan.limit.min(SCAN_LIMIT) as usize)
+}
+
+/// The keys of a shard from one on; none if the shard is in another group.
+pub(crate) fn of_shard<'a>(
+    shards: &'a Shards,
+    id: ShardId,
+    from: Option<&Key>,
+) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> + use<'a> {
+    shards.own.get(id).map(|shard| shard.keys.from(from)).into_iter().flatten()
 }
 
 /// All keys from one on, shard by shard.
@@ -229,10 +293,10 @@ pub(crate) fn from<'a>(
     shards: &'a Shards,
     first: ShardId,
     key: Option<&'a Key>,
-) -> impl Iterator<Item = (ShardId, &'a Key, &'a Value)> {
+) -> impl Iterator<Item = (ShardId, &'a Key, &'a KeyEntry)> {
     shards.own.iter().skip_while(move |(id, _)| *id < first).flat_map(move |(id, shard)| {
         let rows = shard.keys.from(key.filter(|_| id == first));
-        rows.map(move |(key, value)| (id, key, value))
+        rows.map(move |(key, entry)| (id, key, entry))
     })
 }
 
@@ -244,7 +308,7 @@ fn size(key: &Key, value: &Value) -> u64 {
 pub(crate) struct KeysSnapshot(Vec<(ShardId, Arc<Piece>)>);
 
 /// A row of a snapshot. Within a shard, rows are in the order of the keys.
-pub(crate) type SnapshotRow = (ShardId, Key, (Value, UserNumber));
+pub(crate) type SnapshotRow = (ShardId, Key, (KeyEntry, UserNumber));
 
 impl SectionRows for KeysSnapshot {
     fn parts(&self) -> usize {
@@ -257,8 +321,8 @@ impl SectionRows for KeysSnapshot {
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (shard, piece) = &self.0[part];
-        let Row { key, value, by, .. } = &piece[row];
-        (shard, key, (value, by)).encode(out);
+        let Row { key, entry, by } = &piece[row];
+        (shard, key, (entry, by)).encode(out);
     }
 }
 
@@ -270,10 +334,10 @@ impl KeysSnapshot {
     }
 }
 
-pub(crate) fn load(shards: &mut Shards, (shard, key, (value, by)): SnapshotRow) -> Result<(), InvalidRow> {
+pub(crate) fn load(shards: &mut Shards, (shard, key, (entry, by)): SnapshotRow) -> Result<(), InvalidRow> {
     if shards.map.shard_of_key(&key) != shard || !shard_keys(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
         return Err("a key in another shard than its own, or out of order");
     }
-    shards.put_key(shard, &key, Some(value.detached()), by);
+    shards.put_key(shard, &key, Some(entry.detached()), by);
     Ok(())
 }

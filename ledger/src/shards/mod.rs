@@ -28,6 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, ShardId, Slot};
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::model::Key;
 use drachma_protocol::placement::layout::SHARDS_LIMIT;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
@@ -91,6 +92,8 @@ struct Shard {
     key_memory: UsageByUser<UserNumber>,
     /// Derived from the keys: the dates of the unfinished closings, by ledger.
     closings: BTreeMap<u32, Date>,
+    /// Derived from the keys: those that expire, by date.
+    key_expiries: BTreeSet<(Date, Key)>,
     key_changes: KeyChanges,
     pending: PendingTransfers,
     /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all
@@ -115,6 +118,7 @@ impl Shard {
             key_sums: KeySums::default(),
             key_memory: UsageByUser::default(),
             closings: BTreeMap::new(),
+            key_expiries: BTreeSet::new(),
             key_changes: KeyChanges::default(),
             pending: PendingTransfers::new(seed),
             outcomes: 0,

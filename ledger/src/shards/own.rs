@@ -18,6 +18,10 @@ impl OwnShards {
         self.get(shard).is_some()
     }
 
+    pub(crate) fn ids(&self) -> impl Iterator<Item = ShardId> {
+        self.iter().map(|(id, _)| id)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }

@@ -1,7 +1,7 @@
 //! The data that an operation uses in this group.
 
 use drachma_protocol::ids::{AccountId, ShardId};
-use drachma_protocol::model::{Account, Action, Grant, Key, PendingRef, Subject, Value};
+use drachma_protocol::model::{Account, Action, Grant, Key, KeyEntry, PendingRef, Subject, Value};
 use drachma_protocol::placement::ParticipantShare;
 use drachma_protocol::placement::account_locations::AccountLocator;
 use drachma_protocol::planted::planted;
@@ -158,6 +158,10 @@ impl<'a> ShardScope<'a> {
     pub(crate) fn owns(self, key: &Key) -> bool {
         let shard = self.shards.map.shard_of_key(key);
         self.shards.own().has(shard) && self.has(shard)
+    }
+
+    pub(crate) fn entry(self, key: &Key) -> Option<&'a KeyEntry> {
+        self.shards.entry(key)
     }
 
     pub(crate) fn value(self, key: &Key) -> Option<&'a Value> {

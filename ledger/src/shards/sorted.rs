@@ -1,20 +1,15 @@
-//! A sorted key-value map, in copy-on-write pieces.
-//!
-//! Keys are in the order of their bytes if they have the same part before the first `/`. The parts are in the order of
-//! their hashes: comparing two numbers costs less than reading two keys, which are somewhere in memory.
+//! A map of keys in the order of their bytes, in copy-on-write pieces.
 //!
 //! A tree with shared inner nodes would copy the path from the root to the leaf at each write after a freeze, and count
 //! references along the path at every write. Here only the pieces are shared, and a piece is reference-counted only
 //! once it was shared. Freezing costs a few instructions per piece.
 
-use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use drachma_protocol::model::{Key, Value};
+use drachma_protocol::model::{Key, KeyEntry};
 
 use crate::collections::chunk::Chunk;
 use crate::users::UserNumber;
@@ -24,9 +19,8 @@ pub(super) const PIECE: usize = 64;
 
 #[derive(Clone)]
 pub(crate) struct Row {
-    hash: u64,
     pub(crate) key: Key,
-    pub(crate) value: Value,
+    pub(crate) entry: KeyEntry,
     /// The user who wrote it last.
     pub(crate) by: UserNumber,
 }
@@ -34,105 +28,37 @@ pub(crate) struct Row {
 /// Rows in order.
 pub(crate) type Piece = Vec<Row>;
 
-/// A value that can be ordered among the keys.
-trait SortKey {
-    /// The hash of a key's part, and the key.
-    fn sort_key(&self) -> (u64, &[u8]);
-}
-
-impl SortKey for Row {
-    fn sort_key(&self) -> (u64, &[u8]) {
-        (self.hash, self.key.as_bytes())
-    }
-}
-
-impl SortKey for (u64, &Key) {
-    fn sort_key(&self) -> (u64, &[u8]) {
-        (self.0, self.1.as_bytes())
-    }
-}
-
-/// The lower bound of a piece's keys.
-#[derive(Clone, Default)]
-struct LowerBound {
-    hash: u64,
-    key: Bytes,
-}
-
-impl SortKey for LowerBound {
-    fn sort_key(&self) -> (u64, &[u8]) {
-        (self.hash, &self.key)
-    }
-}
-
-impl<'a> Borrow<dyn SortKey + 'a> for LowerBound {
-    fn borrow(&self) -> &(dyn SortKey + 'a) {
-        self
-    }
-}
-
-fn compare(left: &(impl SortKey + ?Sized), right: &(impl SortKey + ?Sized)) -> Ordering {
-    left.sort_key().cmp(&right.sort_key())
-}
-
-macro_rules! ordered {
-    ($($place:ty),+) => {$(
-        impl Ord for $place {
-            fn cmp(&self, other: &Self) -> Ordering {
-                compare(self, other)
-            }
-        }
-
-        impl PartialOrd for $place {
-            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-                Some(self.cmp(other))
-            }
-        }
-
-        impl PartialEq for $place {
-            fn eq(&self, other: &Self) -> bool {
-                self.cmp(other).is_eq()
-            }
-        }
-
-        impl Eq for $place {}
-    )+};
-}
-ordered!(dyn SortKey + '_, LowerBound);
-
 #[derive(Clone, Default)]
 pub(crate) struct SortedKeys {
     // Indexed by the lower bound of each piece's keys. A key below all bounds starts a piece with the empty bound.
-    pieces: BTreeMap<LowerBound, Chunk<Row>>,
+    pieces: BTreeMap<Box<[u8]>, Chunk<Row>>,
 }
 
 impl SortedKeys {
-    pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
-        self.row(key).map(|row| &row.value)
+    pub(crate) fn get(&self, key: &Key) -> Option<&KeyEntry> {
+        self.row(key).map(|row| &row.entry)
     }
 
     pub(super) fn row(&self, key: &Key) -> Option<&Row> {
-        let hash = key.part_hash();
-        let rows = self.piece_of((hash, key))?.1.rows();
-        find(rows, (hash, key)).ok().map(|index| &rows[index])
+        let rows = self.piece_of(key)?.1.rows();
+        find(rows, key).ok().map(|index| &rows[index])
     }
 
-    /// Sets the value of a key, and returns the previous one with its user. Copies the key if it is new.
-    pub(crate) fn insert(&mut self, key: &Key, value: Value, by: UserNumber) -> Option<(Value, UserNumber)> {
-        let hash = key.part_hash();
-        let Some((_, piece)) = self.piece_mut((hash, key)) else {
-            self.pieces.insert(LowerBound::default(), Chunk::Owned(vec![Row { hash, key: key.detached(), value, by }]));
+    /// Sets the entry of a key, and returns the previous one with its user. Copies the key if it is new.
+    pub(crate) fn insert(&mut self, key: &Key, entry: KeyEntry, by: UserNumber) -> Option<(KeyEntry, UserNumber)> {
+        let Some((_, piece)) = self.piece_mut(key) else {
+            self.pieces.insert(Box::default(), Chunk::Owned(vec![Row { key: key.detached(), entry, by }]));
             return None;
         };
         let rows = piece.make_mut();
-        let index = match find(rows, (hash, key)) {
+        let index = match find(rows, key) {
             Ok(index) => {
                 let row = &mut rows[index];
-                return Some((std::mem::replace(&mut row.value, value), std::mem::replace(&mut row.by, by)));
+                return Some((std::mem::replace(&mut row.entry, entry), std::mem::replace(&mut row.by, by)));
             }
             Err(index) => index,
         };
-        let row = Row { hash, key: key.detached(), value, by };
+        let row = Row { key: key.detached(), entry, by };
         if rows.len() < PIECE {
             rows.insert(index, row);
         } else if index == rows.len() {
@@ -150,40 +76,38 @@ impl SortedKeys {
         None
     }
 
-    /// Removes a key, and returns its value and user. Frees its memory, because no limit counts that any more.
-    pub(crate) fn remove(&mut self, key: &Key) -> Option<(Value, UserNumber)> {
-        let hash = key.part_hash();
-        let (bound, piece) = self.piece_mut((hash, key))?;
-        let index = find(piece.rows(), (hash, key)).ok()?;
+    /// Removes a key, and returns its entry and user. Frees its memory, because no limit counts that any more.
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<(KeyEntry, UserNumber)> {
+        let (bound, piece) = self.piece_mut(key)?;
+        let index = find(piece.rows(), key).ok()?;
         let rows = piece.make_mut();
         let row = rows.remove(index);
         if rows.len() * 2 < rows.capacity() {
             rows.shrink_to(rows.len() * 3 / 2);
         }
-        if rows.is_empty() || bound.key == key.as_bytes() {
+        if rows.is_empty() || bound == key.as_bytes() {
             let new_bound = rows.first().map(bound_of);
-            let old_bound = bound.clone();
-            let piece = self.pieces.remove(&old_bound);
+            let old_bound = bound.to_vec();
+            let piece = self.pieces.remove(&old_bound[..]);
             self.pieces.extend(new_bound.zip(piece));
         }
-        Some((row.value, row.by))
+        Some((row.entry, row.by))
     }
 
     /// The rows from a key on, or all.
-    pub(crate) fn from<'a>(&'a self, key: Option<&Key>) -> impl Iterator<Item = (&'a Key, &'a Value)> + use<'a> {
-        let place = key.map(|key| (key.part_hash(), key));
-        let bound = place.and_then(|place| self.piece_of(place));
+    pub(crate) fn from<'a>(&'a self, key: Option<&Key>) -> impl Iterator<Item = (&'a Key, &'a KeyEntry)> + use<'a> {
+        let bound = key.and_then(|key| self.piece_of(key));
         let bound = bound.map_or(Bound::Unbounded, |(bound, _)| Bound::Included(bound));
-        let mut pieces = self.pieces.range::<LowerBound, _>((bound, Bound::Unbounded)).map(|(_, piece)| piece.rows());
+        let mut pieces = self.pieces.range::<[u8], _>((bound, Bound::Unbounded)).map(|(_, piece)| piece.rows());
         let first = pieces.next().unwrap_or_default();
-        let start = place.map_or(0, |place| first.partition_point(|row| compare(row, &place).is_lt()));
-        first[start..].iter().chain(pieces.flatten()).map(|row| (&row.key, &row.value))
+        let start = key.map_or(0, |key| first.partition_point(|row| row.key < *key));
+        first[start..].iter().chain(pieces.flatten()).map(|row| (&row.key, &row.entry))
     }
 
     /// Whether a key comes after all others.
     pub(crate) fn ends_before(&self, key: &Key) -> bool {
         let last = self.pieces.last_key_value().and_then(|(_, piece)| piece.rows().last());
-        last.is_none_or(|last| compare(last, &(key.part_hash(), key)).is_lt())
+        last.is_none_or(|last| last.key < *key)
     }
 
     /// Returns the current rows in pieces, which are shared.
@@ -192,15 +116,15 @@ impl SortedKeys {
     }
 
     /// The piece that contains a key, or would, with its bound.
-    fn piece_of(&self, place: (u64, &Key)) -> Option<(&LowerBound, &Chunk<Row>)> {
-        let place: &dyn SortKey = &place;
-        self.pieces.range::<dyn SortKey, _>((Bound::Unbounded, Bound::Included(place))).next_back()
+    fn piece_of(&self, key: &Key) -> Option<(&[u8], &Chunk<Row>)> {
+        let mut before = self.pieces.range::<[u8], _>((Bound::Unbounded, Bound::Included(key.as_bytes())));
+        before.next_back().map(|(bound, piece)| (&**bound, piece))
     }
 
     /// As [`SortedKeys::piece_of`], for changing it.
-    fn piece_mut(&mut self, place: (u64, &Key)) -> Option<(&LowerBound, &mut Chunk<Row>)> {
-        let place: &dyn SortKey = &place;
-        self.pieces.range_mut::<dyn SortKey, _>((Bound::Unbounded, Bound::Included(place))).next_back()
+    fn piece_mut(&mut self, key: &Key) -> Option<(&[u8], &mut Chunk<Row>)> {
+        let mut before = self.pieces.range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key.as_bytes())));
+        before.next_back().map(|(bound, piece)| (&**bound, piece))
     }
 }
 
@@ -241,7 +165,7 @@ pub(crate) fn next_pair<'a>(
             *at_new = KeyCursor { piece: at_new.piece + 1, row: 0 };
             return Some([None; 2]);
         }
-        (Some(before), Some(after)) => compare(before, after),
+        (Some(before), Some(after)) => before.key.cmp(&after.key),
         (Some(_), None) => Ordering::Less,
         (None, Some(_)) => Ordering::Greater,
     };
@@ -254,46 +178,20 @@ pub(crate) fn next_pair<'a>(
     Some([before.filter(|_| order.is_le()), after.filter(|_| order.is_ge())])
 }
 
-fn bound_of(row: &Row) -> LowerBound {
-    LowerBound { hash: row.hash, key: Bytes::copy_from_slice(row.key.as_bytes()) }
+fn bound_of(row: &Row) -> Box<[u8]> {
+    row.key.as_bytes().into()
 }
 
-/// The index of a key, or the one at which it belongs. Hashes are spread evenly, so an interpolation search starts only
-/// a few rows off, and reads less memory than a binary search.
-fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
-    let first = rows.first().map_or(0, |row| row.hash);
-    let last = rows.last().map_or(0, |row| row.hash);
-    if first == last {
-        return rows.binary_search_by(|row| compare(row, &place));
-    }
-
-    let share = place.0.saturating_sub(first) as f64 / (last - first) as f64;
-    let guess = ((rows.len() as f64 * share) as usize).min(rows.len() - 1);
-
-    // Widen the range exponentially until it contains the key, then bisect it.
-    let mut from = guess;
-    let mut to = guess;
-    let mut step = 2;
-    while from > 0 && compare(&rows[from], &place).is_gt() {
-        to = from;
-        from = from.saturating_sub(step);
-        step *= 2;
-    }
-    step = 2;
-    while to < rows.len() && compare(&rows[to], &place).is_lt() {
-        from = to;
-        to += step;
-        step *= 2;
-    }
-    let to = rows.len().min(to + 1);
-    rows[from..to].binary_search_by(|row| compare(row, &place)).map(|at| from + at).map_err(|at| from + at)
+/// The index of a key, or the one at which it belongs.
+fn find(rows: &[Row], key: &Key) -> Result<usize, usize> {
+    rows.binary_search_by(|row| row.key.cmp(key))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use drachma_protocol::model::{Key, Value};
+    use drachma_protocol::model::{Key, KeyEntry, Value};
     use drachma_protocol::rng::Rng;
 
     use super::{PIECE, SortedKeys, UserNumber};
@@ -303,17 +201,11 @@ mod tests {
         Key::new(format!("{}/{number:05}", number % 7)).expect("a key")
     }
 
-    fn in_order(map: &BTreeMap<Key, Value>) -> Vec<(&Key, &Value)> {
-        let mut rows: Vec<(&Key, &Value)> = map.iter().collect();
-        rows.sort_by_key(|(key, _)| (key.part_hash(), *key));
-        rows
-    }
-
     #[test]
     fn deleted_keys_leave_no_memory_behind() {
         let mut sorted = SortedKeys::default();
         for number in 0..4_000 {
-            sorted.insert(&key(number), Value::default(), UserNumber::NONE);
+            sorted.insert(&key(number), Value::default().into(), UserNumber::NONE);
         }
         for number in (0..4_000).filter(|number| number % 61 != 0) {
             sorted.remove(&key(number));
@@ -321,7 +213,7 @@ mod tests {
         for (bound, piece) in &mut sorted.pieces {
             let rows = piece.make_mut();
             assert!(rows.capacity() <= 2 * rows.len());
-            assert!(bound.key.is_empty() || bound.key == rows[0].key.as_bytes());
+            assert!(bound.is_empty() || **bound == *rows[0].key.as_bytes());
         }
     }
 
@@ -329,13 +221,13 @@ mod tests {
     fn sorted_keys_behave_like_a_map_and_frozen_copies_never_change() {
         for seed in 0..30 {
             let mut rng = Rng::new(seed);
-            let (mut sorted, mut map): (SortedKeys, BTreeMap<Key, Value>) = Default::default();
+            let (mut sorted, mut map): (SortedKeys, BTreeMap<Key, KeyEntry>) = Default::default();
             let mut snapshots = Vec::new();
             // Some seeds insert in order, others at random; all delete at the end.
             for step in 0..4000u64 {
                 let removes = rng.chance(if step < 2500 { 20 } else { 80 });
                 let at = key(if seed % 3 == 0 && !removes { step } else { rng.below(1500) });
-                let value = Value::from(step as i64);
+                let value = KeyEntry::from(Value::from(step as i64));
                 if removes {
                     assert_eq!(sorted.remove(&at).map(|(value, _)| value), map.remove(&at), "seed {seed}, step {step}");
                 } else {
@@ -345,21 +237,18 @@ mod tests {
                 let at = key(rng.below(1500));
                 assert_eq!(sorted.get(&at), map.get(&at));
                 if step % 50 == 0 {
-                    let rest = in_order(&map)
-                        .into_iter()
-                        .skip_while(|(key, _)| (key.part_hash(), *key) < (at.part_hash(), &at));
-                    assert!(sorted.from(Some(&at)).eq(rest), "seed {seed}, step {step}");
+                    assert!(sorted.from(Some(&at)).eq(map.range(&at..)), "seed {seed}, step {step}");
                 }
                 if step % 500 == 0 {
                     snapshots.push((sorted.freeze().collect::<Vec<_>>(), map.clone()));
-                    assert!(sorted.from(None).eq(in_order(&map)), "seed {seed}, step {step}");
-                    assert!(in_order(&map).last().is_none_or(|(last, _)| !sorted.ends_before(last)));
+                    assert!(sorted.from(None).eq(&map), "seed {seed}, step {step}");
+                    assert!(map.last_key_value().is_none_or(|(last, _)| !sorted.ends_before(last)));
                 }
             }
             for (pieces, map) in &snapshots {
                 assert!(pieces.iter().all(|piece| (1..=PIECE).contains(&piece.len())));
                 assert!(
-                    pieces.iter().flat_map(|piece| piece.iter()).map(|row| (&row.key, &row.value)).eq(in_order(map)),
+                    pieces.iter().flat_map(|piece| piece.iter()).map(|row| (&row.key, &row.entry)).eq(map),
                     "seed {seed}"
                 );
             }

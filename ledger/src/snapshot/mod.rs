@@ -126,16 +126,16 @@ struct Head {
 }
 
 /// The number of fields of [`Head`]. The first is the format version, and those of the clock are encoded inline.
-const HEAD_FIELDS: u32 = 16;
+const HEAD_FIELDS: u32 = 17;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let LedgerClock { applied, time, date, last, leader, lineage, members, moved } = clock;
+        let LedgerClock { applied, time, date, last, leader, lineage, members, moved, ancestry } = clock;
         let version = clock.format_version();
         encode_array_len(out, HEAD_FIELDS as usize);
         let first: [&dyn Encode; 4] = [&version, group, limits, capacity];
-        let clock: [&dyn Encode; 8] = [applied, time, date, last, leader, lineage, members, moved];
+        let clock: [&dyn Encode; 9] = [applied, time, date, last, leader, lineage, members, moved, ancestry];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         for field in first.iter().chain(&clock).chain(&rest) {
             field.encode(out);
@@ -176,6 +176,7 @@ impl Head {
                 lineage: Decode::decode(reader)?,
                 members: Decode::decode(reader)?,
                 moved: Decode::decode(reader)?,
+                ancestry: Decode::decode(reader)?,
             },
             arrivals: Decode::decode(reader)?,
             map: Decode::decode(reader)?,

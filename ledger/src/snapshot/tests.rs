@@ -438,7 +438,7 @@ fn chunks_stay_within_their_limit_however_large_the_rows() {
     let map = genesis(G1, LedgerLimits::default()).map;
     let keys = (0..).filter_map(|n: u32| Key::new(format!("k{n}"))).filter(|key| map.owner_of_key(key) == G1);
     // Large values, small ones, and a waiting transaction of 3 MiB.
-    let put = |key: Key, bytes: usize| Operation::Put(Put { key, value: Value::new(vec![7; bytes]).expect("it fits") });
+    let put = |key: Key, bytes: usize| Operation::Put(Put::new(key, Value::new(vec![7; bytes]).expect("it fits")));
     let operations: Vec<Operation> = keys.take(12).map(|key| put(key, VALUE_LIMIT)).collect();
     let transaction = |id, operations: &[Operation]| {
         Transaction::new(drachma_protocol::ids::TransferId(id), Vec::new(), operations.to_vec())

@@ -26,7 +26,7 @@ fn result(fixture: &mut LedgerFixture, transaction: &Transaction) -> TransferRes
 
 /// Puts a value of this length.
 fn long(key: &Key, length: usize) -> Operation {
-    Operation::Put(Put { key: key.clone(), value: Value::new(vec![b'x'; length]).expect("a value") })
+    Operation::Put(Put::new(key.clone(), Value::new(vec![b'x'; length]).expect("a value")))
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
     assert_eq!(result(&mut fixture, &transaction_of(2, &[long(&first, 100)])), COMMITTED);
     assert_eq!(fixture.ledger.view().used().key_bytes, key_bytes);
     assert_eq!(result(&mut fixture, &transaction_of(3, &[put(&second, "")])), KEY_BYTES_LIMIT);
-    let append = Operation::Append(Put { key: first.clone(), value: Value::new("x").expect("a value") });
+    let append = Operation::Append(Put::new(first.clone(), Value::new("x").expect("a value")));
     assert_eq!(result(&mut fixture, &transaction_of(4, &[append])), KEY_BYTES_LIMIT);
     assert_eq!(result(&mut fixture, &transaction_of(5, &[long(&first, 100)])), COMMITTED);
     assert_eq!(result(&mut fixture, &transaction_of(6, &[pay(1, 2, 1), Operation::Get(first.clone())])), COMMITTED);

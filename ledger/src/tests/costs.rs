@@ -25,7 +25,7 @@ fn key(suffix: impl std::fmt::Display) -> Key {
 }
 
 fn put_of_size(key: Key, bytes: usize) -> Put {
-    Put { key, value: Value::new(vec![b'v'; bytes]).unwrap() }
+    Put::new(key, Value::new(vec![b'v'; bytes]).unwrap())
 }
 
 fn scan(limit: u32) -> Operation {
@@ -106,9 +106,10 @@ fn a_batch_of_long_transactions_runs_in_part() {
     let mut fixture = LedgerFixture::new(G1);
     let batch: Vec<_> = (1..=100).map(|id| transaction_of(id, &vec![Operation::Delete(key(0)); 1024])).collect();
     let (outputs, steps) = run_counting_steps(&mut fixture, vec![at_once(&batch)]);
-    let retried: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.result)).collect();
+    let results: Vec<_> = all_done(&outputs).iter().map(|item| (item.index, item.done.result)).collect();
     // The first 16 transactions use up the user's steps.
-    assert_eq!(retried, (16..100).map(|index| (index, RETRY)).collect::<Vec<_>>());
+    let expected = (0..100).map(|index| (index, if index < 16 { COMMITTED } else { RETRY }));
+    assert_eq!(results, expected.collect::<Vec<_>>());
     assert!(steps < 10_000, "{steps}");
 }
 

@@ -2,8 +2,8 @@
 
 use drachma_protocol::message::client::{TransactionDone, TransactionItem};
 use drachma_protocol::model::{
-    Action, Add, Balance, BalanceCondition, Condition, Flags, Grant, Key, KeyCondition, Operation, OperationReply, Put,
-    Reply, Scan, ScanRows, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
+    Action, Add, Balance, BalanceCondition, Condition, Flags, Grant, Key, KeyCondition, KeyEntry, Operation,
+    OperationReply, Put, Reply, Scan, ScanRows, Swap, SwappedValues, Transaction, VALUE_LIMIT, Value,
 };
 use drachma_protocol::placement::Participants;
 use drachma_protocol::rng::Rng;
@@ -22,23 +22,23 @@ pub(super) fn key_of(group: GroupId, number: usize) -> Key {
     keys.filter(|key| map.owner_of_key(key) == group).nth(number).expect("there is always another one")
 }
 
-fn value(text: &str) -> Value {
+pub(super) fn value(text: &str) -> Value {
     Value::new(text.to_owned()).expect("a value")
 }
 
 pub(super) fn put(key: &Key, text: &str) -> Operation {
-    Operation::Put(Put { key: key.clone(), value: value(text) })
+    Operation::Put(Put::new(key.clone(), value(text)))
 }
 
-fn get(key: &Key) -> Operation {
+pub(super) fn get(key: &Key) -> Operation {
     Operation::Get(key.clone())
 }
 
-fn swap(left: &Key, right: &Key) -> Operation {
+pub(super) fn swap(left: &Key, right: &Key) -> Operation {
     Operation::Swap(Swap { left: left.clone(), right: right.clone() })
 }
 
-fn is(key: &Key, text: Option<&str>) -> Condition {
+pub(super) fn is(key: &Key, text: Option<&str>) -> Condition {
     Condition::Is(KeyCondition { key: key.clone(), value: text.map(value) })
 }
 
@@ -103,9 +103,13 @@ impl LedgerFixture {
     }
 
     fn value(&self, key: &Key) -> Option<Value> {
+        self.key_entry(key).map(|entry| entry.value)
+    }
+
+    pub(super) fn key_entry(&self, key: &Key) -> Option<KeyEntry> {
         match self.ledger.query(&[get(key)], &Grant::UNRESTRICTED) {
             LedgerQueryResult::Ready(found) => match &found[0].reply {
-                Reply::Value(value) => value.clone(),
+                Reply::Value(entry) => entry.clone(),
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),
@@ -231,12 +235,13 @@ fn key_operations_return_their_results() {
     let mut fixture = LedgerFixture::new(G1);
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
-    let append = |text: &str| Operation::Append(Put { key: a.clone(), value: value(text) });
+    let append = |text: &str| Operation::Append(Put::new(a.clone(), value(text)));
     let add = |delta| Operation::Add(Add { key: b.clone(), delta });
     let done = Reply::Done(Nothing {});
     assert_eq!(fixture.committed(&transaction_of(1, &[put(&a, "x"), add(5)])), [done.clone(), Reply::Number(5)]);
+    let revision = fixture.key_entry(&a).expect("it was put").revision;
     let replies = fixture.committed(&transaction_of(2, &[append("yz"), append("!"), add(-7), get(&a), get(&b)]));
-    let before = |text| Reply::Value(Some(value(text)));
+    let before = |text| Reply::Value(Some(KeyEntry { value: value(text), revision, expires_at: None }));
     // Reads see the state before the transaction; writes happen in order.
     assert_eq!(replies, [Reply::Length(3), Reply::Length(4), Reply::Number(-2), before("x"), before("5")]);
     assert!(fixture.holds(&a, Some("xyz!")) && fixture.holds(&b, Some("-2")));
@@ -260,12 +265,12 @@ fn a_failing_operation_rejects_the_whole_transaction() {
     let a = key_of(G1, 0);
     let b = key_of(G1, 1);
     let long = Value::new(vec![b'x'; VALUE_LIMIT]).expect("at the limit");
-    fixture.committed(&transaction_of(1, &[put(&a, "no number"), Operation::Put(Put { key: b.clone(), value: long })]));
+    fixture.committed(&transaction_of(1, &[put(&a, "no number"), Operation::Put(Put::new(b.clone(), long))]));
     let add = |key: &Key, delta| Operation::Add(Add { key: key.clone(), delta });
     let c = key_of(G1, 2);
     let cases = [
         (vec![put(&c, "1"), add(&a, 1)], Reason::NotANumber),
-        (vec![put(&c, "1"), Operation::Append(Put { key: b.clone(), value: value("x") })], Reason::TooLarge),
+        (vec![put(&c, "1"), Operation::Append(Put::new(b.clone(), value("x")))], Reason::TooLarge),
         (vec![add(&c, i64::MAX), add(&c, 1)], Reason::Overflow),
         (vec![put(&c, "1"), pay(1, 2, 11)], Reason::ExceedsCredits),
         (vec![put(&c, "1"), pay(1, 3, 0)], Reason::ZeroAmount),
@@ -290,10 +295,11 @@ fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     let a = key_of(G1, 0);
     let add = transaction_of(1, &[Operation::Add(Add { key: a.clone(), delta: 1 })]);
     assert_eq!(fixture.committed(&add), [Reply::Number(1)]);
+    let revision = fixture.key_entry(&a).map(|entry| entry.revision);
     fixture.committed(&transaction_of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
     let again = fixture.transact(&add).expect("it does not wait");
     let replies = Some(vec![Reply::Number(1)]);
-    assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None, waited_for: None });
+    assert_eq!(again, TransactionDone { replayed: true, replies, revision, ..COMMITTED.into() });
     let other = fixture.transact(&transaction_of(1, &[put(&a, "x")])).expect("it does not wait");
     assert_eq!(other.result, rejected(Reason::IdConflict));
     assert!(fixture.holds(&a, Some("2")));
@@ -363,7 +369,7 @@ fn a_scan_reads_its_part_in_order_and_returns_the_next_key() {
     let found =
         |fixture: &mut LedgerFixture, scan: Operation| match fixture.committed(&transaction_of(9, &[scan])).remove(0) {
             Reply::Rows(ScanRows { rows, next }) => {
-                let texts = rows.iter().map(|(_, value)| String::from_utf8_lossy(value.as_bytes()).into_owned());
+                let texts = rows.iter().map(|(_, entry)| String::from_utf8_lossy(entry.value.as_bytes()).into_owned());
                 (texts.collect::<Vec<_>>(), next)
             }
             other => panic!("{other:?}"),
@@ -491,7 +497,7 @@ fn a_waiting_transaction_expires_and_a_copy_attaches_to_it() {
     let x = key_of(G2, 0);
     let cross_txn = CrossGroupTxn::new(transaction_of(1, &[put(&a, "v"), put(&x, "v")]), 1);
     let replies = cross_txn.prepare_both(&mut g1, &mut g2);
-    let append = transaction_of(2, &[Operation::Append(Put { key: x.clone(), value: value("!") })]);
+    let append = transaction_of(2, &[Operation::Append(Put::new(x.clone(), value("!")))]);
     assert_eq!(g2.transact(&append), None);
     assert_eq!(g2.transact(&append), None, "a copy waits with it");
     cross_txn.commit(&mut g1, &mut g2, replies);
@@ -532,7 +538,7 @@ fn a_vote_is_repeated_with_the_same_values() {
     let a = key_of(G1, 0);
     let x = key_of(G2, 0);
     g2.committed(&transaction_of(1, &[put(&x, "before")]));
-    let add = Operation::Append(Put { key: x.clone(), value: value("+") });
+    let add = Operation::Append(Put::new(x.clone(), value("+")));
     let cross_txn = CrossGroupTxn::new(transaction_of(2, &[put(&a, "v"), get(&x), add]), 1);
     g1.run_one(cross_txn.begin());
     let first = voted(&g2.run_one(cross_txn.prepare()));
@@ -670,8 +676,8 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
         let next = |driver: &Driver, n: usize| {
             let found = driver.fixtures[n % 2].ledger.query(&[get(&keys[n])], &Grant::UNRESTRICTED);
             let LedgerQueryResult::Ready(found) = found else { return None };
-            let Reply::Value(Some(value)) = &found[0].reply else { panic!("{found:?}") };
-            value.number().map(|number| number as usize)
+            let Reply::Value(Some(entry)) = &found[0].reply else { panic!("{found:?}") };
+            entry.value.number().map(|number| number as usize)
         };
 
         // Each transaction swaps two neighbours in the ring, provided that the links it has read still hold.
@@ -724,11 +730,14 @@ fn a_batch_of_transactions_omits_plain_commits_from_its_results() {
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let add = transaction_of(2, &[Operation::Add(Add { key: key.clone(), delta: 3 })]);
+    fixture.committed(&transaction_of(4, &[put(&key, "4")]));
     let batch =
-        [transaction_of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
+        [transaction_of(1, &[pay(1, 2, 1)]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
     let outputs = fixture.run_one(at_once(&batch));
+    let revision = fixture.key_entry(&key).map(|entry| entry.revision);
     let item = |index, result, replayed, replies| {
-        let done = TransactionDone { result, replayed, replies, decision: None, waited_for: None };
+        let revision = revision.filter(|_| result == COMMITTED);
+        let done = TransactionDone { replayed, replies, revision, ..TransactionDone::from(result) };
         TransactionItem { index, done }
     };
     let number = Some(vec![Reply::Number(7)]);
@@ -746,7 +755,7 @@ fn a_batch_of_transactions_stops_executing_when_its_response_is_full() {
     let mut fixture = LedgerFixture::new(G1);
     let key = key_of(G1, 0);
     let large = Value::new(vec![b'x'; VALUE_LIMIT]).expect("a value may have so many bytes");
-    fixture.committed(&transaction_of(1, &[Operation::Put(Put { key: key.clone(), value: large })]));
+    fixture.committed(&transaction_of(1, &[Operation::Put(Put::new(key.clone(), large))]));
     let batch: Vec<Transaction> = (2..14).map(|id| transaction_of(id, &[get(&key)])).collect();
     let outputs = fixture.run_one(at_once(&batch));
     let items = all_done(&outputs);

@@ -145,7 +145,7 @@ fn opening_accounts_gives_no_credit_and_changes_no_existing_account() {
     let described = vec![
         Operation::Create(new),
         Operation::Update(Update { metadata: true, ..update }),
-        Operation::Put(Put { key, value: Value::new("a@example.com").unwrap() }),
+        Operation::Put(Put::new(key, Value::new("a@example.com").unwrap())),
     ];
     for _ in 0..2 {
         assert_eq!(send(&mut fixture, &signup, &named(&name(1), &[], &described)).result, COMMITTED);

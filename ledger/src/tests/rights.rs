@@ -96,7 +96,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     let mut before = new_fixture();
     let new_hold = |id| Operation::Hold(PlaceHold { transfer: move_money(id, 1, 2, 1), timeout: None });
     assert_eq!(transact(&mut before, &alice(), &transaction(7, &[new_hold(7)])), COMMITTED);
-    let put = Put { key: own.clone(), value: Value::from(1) };
+    let put = Put::new(own.clone(), Value::from(1));
     let operations = [
         (Reader, Operation::Read(debit)),
         (Reader, Operation::Get(own.clone())),

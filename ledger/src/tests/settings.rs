@@ -53,9 +53,9 @@ fn no_operation_on_keys_changes_a_reserved_one() {
     for key in [Chart::key(1), LedgerSetting::TimeZone.key(1), metadata_key("tier"), closing, reserved("")] {
         for write in [
             put(&key, "UTC"),
-            Operation::Put(Put { key: key.clone(), value: chart().to_value() }),
+            Operation::Put(Put::new(key.clone(), chart().to_value())),
             Operation::Delete(key.clone()),
-            Operation::Append(Put { key: key.clone(), value: Value::from(1) }),
+            Operation::Append(Put::new(key.clone(), Value::from(1))),
             Operation::Add(Add { key: key.clone(), delta: 1 }),
             Operation::Swap(Swap { left: plain.clone(), right: key.clone() }),
             Operation::Swap(Swap { left: key.clone(), right: plain.clone() }),
@@ -86,8 +86,8 @@ fn an_update_writes_only_valid_metadata_of_its_account() {
         put(&reserved("01:1/k"), "v"),
         put(&reserved("1:+1/k"), "v"),
         put(&reserved(&format!("1:{:070}/k", 1)), "v"),
-        Operation::Put(Put { key: metadata_key("k"), value: Value::new(vec![0xff]).unwrap() }),
-        Operation::Append(Put { key: metadata_key("k"), value: Value::from(1) }),
+        Operation::Put(Put::new(metadata_key("k"), Value::new(vec![0xff]).unwrap())),
+        Operation::Append(Put::new(metadata_key("k"), Value::from(1))),
     ] {
         assert_eq!(update(vec![write.clone()]), TransferResult::Denied, "{write:?}");
     }

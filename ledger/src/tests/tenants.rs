@@ -26,7 +26,7 @@ fn key(tenant: &str, shard: u16, name: &str) -> Key {
 }
 
 fn append(key: &Key, text: &'static str) -> Operation {
-    Operation::Append(Put { key: key.clone(), value: Value::new(text).unwrap() })
+    Operation::Append(Put::new(key.clone(), Value::new(text).unwrap()))
 }
 
 /// The changed keys that a reader gets in pages of two rows, and the reported gap.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::ids::{ClusterId, Epoch, ShardId, TxnId};
-use crate::model::{Change, ChangeFilter, Key, KeyParts, ListCursor, RecordFilter, Value};
+use crate::model::{Change, ChangeFilter, Key, KeyEntry, KeyParts, ListCursor, RecordFilter, Revision};
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::time::{Moment, Timestamp};
@@ -59,6 +59,11 @@ wire_struct!(StreamOrigin { layout, accounts, initial_balance, ancestors });
 impl StreamOrigin {
     /// The maximum number of opening accounts.
     pub const ACCOUNTS_LIMIT: u64 = 1_000_000_000;
+
+    /// The revision of this cluster's change of a key with this timestamp. The row of a deletion does not state it.
+    pub fn revision_at(&self, timestamp: Timestamp) -> Revision {
+        Revision::of(timestamp, self.ancestors.len())
+    }
 
     /// Whether a cluster can be bootstrapped with it. Check an origin from outside before any other use.
     pub fn is_valid(&self) -> bool {
@@ -172,7 +177,7 @@ wire_struct!(KeysRequest { shard, from, watermark });
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShardKeys {
-    pub rows: Vec<(Key, Value)>,
+    pub rows: Vec<(Key, KeyEntry)>,
     /// The key at which the next page begins; `None` after the last.
     pub next: Option<Key>,
     /// The page has no change above this timestamp.

@@ -12,8 +12,8 @@ use super::operator::{OperatorAnswer, OperatorCall};
 use super::report::{ReportAnswer, ReportCall};
 use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Slot, TxnId};
 use crate::model::{
-    Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Permission, Reply, Scan,
-    TransferResult, TxnName,
+    Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Permission, Reply,
+    Revision, Scan, TransferResult, TxnName,
 };
 use crate::placement::account_locations::Location;
 use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
@@ -145,7 +145,7 @@ pub fn only_reads(operations: &[Operation]) -> bool {
         Operation::Scan(Scan { from, to, .. }) => to.as_ref().is_none_or(|to| from.part() == to.part()),
         operation => !operation.writes(),
     };
-    let lists = operations.iter().filter(|operation| matches!(operation, Operation::List(_)));
+    let lists = operations.iter().filter(|operation| matches!(operation, Operation::List(_) | Operation::Keys(_)));
     operations.len() <= OPERATIONS_LIMIT && operations.iter().all(sound) && lists.count() <= LISTS_LIMIT
 }
 
@@ -274,18 +274,21 @@ pub struct TransactionDone {
     /// If it waited until its deadline: the account or key that it waited for, as an index into its
     /// [subjects](crate::model::Transaction::subjects).
     pub waited_for: Option<u32>,
+    /// After a commit that writes keys: the revision that it gave them, the same in every repeat. `None`
+    /// if the commit is from before the cluster was restored. A key to which it only appends nothing keeps its own.
+    pub revision: Option<Revision>,
 }
-wire_struct!(TransactionDone { result, replayed, replies; decision, waited_for });
+wire_struct!(TransactionDone { result, replayed, replies; decision, waited_for, revision });
 
 impl From<TransferResult> for TransactionDone {
     fn from(result: TransferResult) -> TransactionDone {
-        TransactionDone { result, replayed: false, replies: None, decision: None, waited_for: None }
+        TransactionDone { result, replayed: false, replies: None, decision: None, waited_for: None, revision: None }
     }
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransactionsDone {
-    /// Results of all transactions except those that simply committed now, without replies and without a name.
+    /// Results of all transactions except those that simply committed now, without replies, a name or a revision.
     pub items: Vec<TransactionItem>,
 }
 wire_struct!(TransactionsDone { items });

@@ -24,7 +24,7 @@ use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
 };
-use crate::model::{Account, Action, Key, Members, Outcome, PostedTransfer, UserName, Value};
+use crate::model::{Account, Action, Key, KeyEntry, Members, Outcome, PostedTransfer, UserName};
 use crate::placement::cluster::ClusterOrder;
 use crate::time::{Date, Span};
 use crate::wire::codec::{wire_enum, wire_tags};
@@ -268,7 +268,7 @@ pub struct KeysCall {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct KeysPage {
     #[serde(with = "strict")]
-    pub rows: Vec<(Key, Value)>,
+    pub rows: Vec<(Key, KeyEntry)>,
     /// The start of the next page.
     #[serde(with = "strict")]
     pub next: Option<(ShardId, Key)>,

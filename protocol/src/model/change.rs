@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::controls::AppliedUpdate;
 use super::digest::ContentDigest;
 use super::grant::UserName;
-use super::key::{Key, Value};
+use super::key::Key;
+use super::key_entry::KeyEntry;
 use super::outcome::Outcome;
 use super::pending::PendingTransfer;
 use super::record::{Record, RejectionCause};
@@ -21,8 +22,8 @@ use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct, wire_tags};
 pub struct Change {
     /// The same in all rows of the transaction, in every group.
     pub at: Moment,
-    /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the
-    /// id 0.
+    /// The transaction. For a single transfer, its own id. An account that is created outside a transaction has the
+    /// id 0, and a change without an outcome has [no account](TxnId::unrecorded).
     pub txn: TxnId,
     /// The user who asked for it, [if the reader may know](super::Grant::sees_authors_of_changes). An update has [its
     /// own rule](AppliedUpdate::shows_author_to).
@@ -39,8 +40,8 @@ pub enum ChangeContent {
     Outcome(Box<OutcomeChange>),
     /// An account was created, updated, closed or reopened, or a pending transfer began or ended.
     Transition(Box<Transition>),
-    /// A key has a new value, or none.
-    Key((Key, Option<Value>)),
+    /// A key was written, or it was deleted or [has expired](Change::is_key_expiry).
+    Key((Key, Option<KeyEntry>)),
 }
 wire_enum!(ChangeContent { 1 => Posted, 2 => Outcome, 3 => Transition, 4 => Key });
 
@@ -108,6 +109,18 @@ impl Change {
         updated.setting == Some(LedgerSetting::TimeZone) && transaction.iter().any(defines)
     }
 
+    /// Whether it changes a key without an outcome, as the only row of its transaction: by an [unrecorded
+    /// write](super::Transaction::is_unrecorded), or by an expiry.
+    pub fn is_unrecorded(&self) -> bool {
+        self.txn.is_unrecorded() && matches!(self.what, ChangeContent::Key(_))
+    }
+
+    /// Whether it deletes a key whose lifetime has ended.
+    pub fn is_key_expiry(&self) -> bool {
+        self.txn.is_unrecorded()
+            && matches!(&self.what, ChangeContent::Key((key, None)) if self.txn.id == key.expiry_id())
+    }
+
     /// The memory that it takes, in bytes.
     pub fn bytes(&self) -> usize {
         size_of::<Change>()
@@ -117,8 +130,8 @@ impl Change {
                     size_of::<OutcomeChange>() + decided.record.as_ref().map_or(0, Bytes::len)
                 }
                 ChangeContent::Transition(_) => size_of::<Transition>(),
-                ChangeContent::Key((key, value)) => {
-                    key.as_bytes().len() + value.as_ref().map_or(0, |value| value.as_bytes().len())
+                ChangeContent::Key((key, entry)) => {
+                    key.as_bytes().len() + entry.as_ref().map_or(0, |entry| entry.value.as_bytes().len())
                 }
             }
     }

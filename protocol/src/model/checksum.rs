@@ -7,8 +7,8 @@
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::{
-    Account, AccountControls, Change, ChangeContent, Flags, Key, OutcomeChange, PendingState, PendingTransfer, Sides,
-    Transition, Value,
+    Account, AccountControls, Change, ChangeContent, Flags, Key, KeyEntry, OutcomeChange, PendingState,
+    PendingTransfer, Sides, Transition,
 };
 use crate::ids::{AccountId, TxnId};
 use crate::time::Moment;
@@ -144,11 +144,18 @@ pub fn of_record(record: &[u8]) -> u128 {
     xxh3_128(record)
 }
 
-pub fn of_key(key: &Key, value: &Value) -> u128 {
+/// The digest of a key. Without a revision of its own and an expiry, it is that of older backups.
+pub fn of_key(key: &Key, entry: &KeyEntry) -> u128 {
     let mut hash = Xxh3::new();
-    hash.update(b"k");
+    if entry.is_bare() {
+        hash.update(b"k");
+    } else {
+        hash.update(b"r");
+        hash.update(&entry.revision.0.to_be_bytes());
+        hash.update(&entry.expires_at.map_or(u64::MAX, |date| date.0).to_be_bytes());
+    }
     hash.update(&(key.as_bytes().len() as u64).to_be_bytes());
     hash.update(key.as_bytes());
-    hash.update(value.as_bytes());
+    hash.update(entry.value.as_bytes());
     hash.digest128()
 }

@@ -319,9 +319,14 @@ impl Grant {
             && self.bounds(permission).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
     }
 
+    /// The parts of keys to which a permission is bound; `None` if it has no such bound.
+    pub fn parts_for(&self, permission: Permission) -> Option<&[String]> {
+        self.bounds(permission)?.keys.as_deref()
+    }
+
     /// Whether the user has this permission for a key that satisfies `is`, which may only look at the key's part.
     pub fn has_for_any_key(&self, permission: Permission, is: impl Fn(&Key) -> bool) -> bool {
-        let parts = self.bounds(permission).and_then(|rights| rights.keys.as_ref());
+        let parts = self.parts_for(permission);
         let is = |part: &String| Key::new(format!("{part}/")).is_some_and(|key| is(&key));
         self.has(permission) && parts.is_none_or(|parts| parts.iter().any(is))
     }
@@ -354,7 +359,7 @@ impl Grant {
     }
 
     fn has_for_part(&self, permission: Permission, key: &Key) -> bool {
-        let parts = self.bounds(permission).and_then(|rights| rights.keys.as_ref());
+        let parts = self.parts_for(permission);
         self.has(permission) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use super::grant::NAME_LIMIT;
-use crate::ids::AccountId;
+use crate::ids::{AccountId, TransferId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin};
 
 /// The maximum length of a key in bytes; the minimum is 1.
@@ -79,6 +79,11 @@ impl Key {
     /// The hash of its part, which determines its shard.
     pub fn part_hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(self.part())
+    }
+
+    /// The id under which its expiry appears in the change stream.
+    pub fn expiry_id(&self) -> TransferId {
+        TransferId(xxhash_rust::xxh3::xxh3_128(&self.0))
     }
 
     /// The first possible key with this part: the part and a `/`.

@@ -12,6 +12,8 @@ mod controls;
 mod digest;
 mod grant;
 mod key;
+mod key_entry;
+mod key_list;
 mod list;
 mod member_state;
 mod members;
@@ -49,13 +51,16 @@ pub use controls::{AccountControls, AppliedUpdate, Freeze, Update, UpdateRecord}
 pub use digest::ContentDigest;
 pub use grant::{BOUNDS_LIMIT, DEFAULT_MAX_AMOUNT, Grant, NAME_LIMIT, UserName};
 pub use key::{KEY_LIMIT, Key, KeyParts, VALUE_LIMIT, Value};
+pub use key_entry::{KeyEntry, Revision, TTL_RANGE};
+pub use key_list::{KeyList, KeyPage};
 pub use list::{IdRecord, LIST_LIMIT, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, StatementEntry};
 pub use member_state::{MemberRole, MemberState};
 pub use members::are_distinct;
 pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};
 pub use name::{AccountName, Label, LedgerDefinition, LedgerName, MAX_NAME_LENGTH, NameError, SCALE_LIMIT, TxnName};
 pub use operation::{
-    Add, BalanceCondition, Condition, HeldCondition, KeyCondition, Operation, Put, SCAN_LIMIT, Scan, Subject, Swap,
+    Add, BalanceCondition, Condition, HeldCondition, KeyCondition, Operation, Put, RevisionCondition, SCAN_LIMIT, Scan,
+    Subject, Swap,
 };
 pub use outcome::{Outcome, Reason, Status};
 pub use pending::PendingRef;

@@ -5,6 +5,8 @@ use super::controls::Update;
 use super::digest::ContentDigest;
 use super::grant::Grant;
 use super::key::{Key, Value};
+use super::key_entry::Revision;
+use super::key_list::KeyList;
 use super::list::{List, ListOf};
 use super::name::TxnName;
 use super::outcome::Reason;
@@ -13,6 +15,7 @@ use super::reply::Reply;
 use super::transfer::Transfer;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::planted;
+use crate::time::Span;
 use crate::wire::codec::{wire_enum, wire_struct};
 
 /// The maximum number of rows in a scan.
@@ -51,10 +54,13 @@ pub enum Condition {
     PendingDebitsAtLeast(HeldCondition),
     /// As `AtMost`, for the pending debits.
     PendingDebitsAtMost(HeldCondition),
+    /// The key exists, and has this revision.
+    Revision(RevisionCondition),
 }
 wire_enum!(Condition {
     1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost, 5 => AvailableAtLeast, 6 => AvailableAtMost, 7 => HeldAtLeast,
     8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never, 12 => PendingDebitsAtLeast, 13 => PendingDebitsAtMost,
+    14 => Revision,
 });
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -64,6 +70,13 @@ pub struct KeyCondition {
     pub value: Option<Value>,
 }
 wire_struct!(KeyCondition { key, value });
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RevisionCondition {
+    pub key: Key,
+    pub revision: Revision,
+}
+wire_struct!(RevisionCondition { key, revision });
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct BalanceCondition {
@@ -86,7 +99,7 @@ wire_struct!(HeldCondition { account, amount });
 pub enum Operation {
     /// Moves money. An id other than 0 gets an outcome like that of a separate transfer.
     Transfer(Transfer),
-    /// Sets the value of a key. Returns `Done`.
+    /// Sets the value of a key, and sets or clears its expiry. All other writes keep the expiry. Returns `Done`.
     Put(Put),
     /// Deletes a key, if it exists. Returns `Done`.
     Delete(Key),
@@ -129,11 +142,13 @@ pub enum Operation {
     Outcome(TxnId),
     /// Changes the controls of an account, or forces its debits. Returns `Done`.
     Update(Update),
+    /// Reads a page of the group's keys. Only for queries. Returns `Keys`.
+    Keys(KeyList),
 }
 wire_enum!(Operation {
     1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
     10 => Hold, 11 => Capture, 12 => Release, 13 => Close, 14 => Open, 15 => List,
-    16 => Create, 17 => Record, 18 => Label, 19 => ReadHold, 20 => Outcome, 21 => Update,
+    16 => Create, 17 => Record, 18 => Label, 19 => ReadHold, 20 => Outcome, 21 => Update, 22 => Keys,
 });
 
 /// Sets or extends the value of a key.
@@ -141,8 +156,18 @@ wire_enum!(Operation {
 pub struct Put {
     pub key: Key,
     pub value: Value,
+    /// The key's lifetime from the commit on, within [`TTL_RANGE`](super::TTL_RANGE); `None` if it never expires. An
+    /// append and a reserved key have none.
+    pub ttl: Option<Span>,
 }
-wire_struct!(Put { key, value });
+wire_struct!(Put { key, value; ttl });
+
+impl Put {
+    /// A write without a lifetime.
+    pub fn new(key: Key, value: Value) -> Put {
+        Put { key, value, ttl: None }
+    }
+}
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Add {
@@ -202,7 +227,9 @@ impl Condition {
     /// The account, key or name that it examines, if any.
     pub fn subject(&self) -> Option<Subject<'_>> {
         Some(match self {
-            Condition::Is(KeyCondition { key, .. }) | Condition::IsNot(KeyCondition { key, .. }) => Subject::Key(key),
+            Condition::Is(KeyCondition { key, .. })
+            | Condition::IsNot(KeyCondition { key, .. })
+            | Condition::Revision(RevisionCondition { key, .. }) => Subject::Key(key),
             Condition::AtLeast(BalanceCondition { account, .. })
             | Condition::AtMost(BalanceCondition { account, .. })
             | Condition::AvailableAtLeast(BalanceCondition { account, .. })
@@ -242,7 +269,8 @@ impl Condition {
             Condition::PendingDebitsAtLeast(bound) => account.debits_pending >= bound.amount,
             Condition::PendingDebitsAtMost(bound) => account.debits_pending <= bound.amount,
             Condition::NoHolds(_) => account.debits_pending == 0 && account.credits_pending == 0,
-            Condition::Is(_) | Condition::IsNot(_) | Condition::Committed(_) | Condition::Never(_) => true,
+            Condition::Is(_) | Condition::IsNot(_) | Condition::Revision(_) => true,
+            Condition::Committed(_) | Condition::Never(_) => true,
         }
     }
 }
@@ -255,16 +283,19 @@ impl Operation {
             Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) => false,
             Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
-            Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
+            Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) | Operation::Keys(_) => {
+                true
+            }
             Operation::Record(_) | Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => true,
         }
     }
 
-    /// Whether it reads the history, which only a query can do, not a transaction.
+    /// Whether it reads the history or a list, which only a query can do, not a transaction.
     pub fn is_query_only(&self) -> bool {
         matches!(
             self,
             Operation::List(_)
+                | Operation::Keys(_)
                 | Operation::Record(_)
                 | Operation::Label(_)
                 | Operation::ReadHold(_)
@@ -275,6 +306,13 @@ impl Operation {
     /// Whether it changes accounts, and so is part of the record of a name.
     pub fn is_recorded(&self) -> bool {
         self.writes() && matches!(self.subjects()[0], Some(Subject::Account(_)))
+    }
+
+    /// Whether it changes a key.
+    #[inline]
+    pub fn writes_key(&self) -> bool {
+        use Operation::{Add, Append, Delete, Put, Swap};
+        matches!(self, Put(_) | Delete(_) | Append(_) | Add(_) | Swap(_))
     }
 
     /// Whether it is part of a record, but does not name its ledger. A named transaction must declare that ledger.
@@ -310,6 +348,7 @@ impl Operation {
             | Operation::Outcome(TxnId { first: account, .. })
             | Operation::ReadHold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
             Operation::List(list) => [list.of.account().map(Subject::Account), None],
+            Operation::Keys(list) => [list.within_part().map(Subject::Key), None],
             Operation::Create(new) => [Some(Subject::Account(new.id)), None],
         }
     }

@@ -2,6 +2,8 @@
 
 use super::account::Account;
 use super::key::{Key, Value};
+use super::key_entry::KeyEntry;
+use super::key_list::KeyPage;
 use super::list::{IdRecord, ListPage};
 use super::name::Label;
 use super::pending::PendingTransfer;
@@ -22,8 +24,8 @@ pub const ROW_BYTES: usize = 256;
 pub enum Reply {
     /// Success without further data.
     Done(Nothing),
-    /// The value of a key; `None` if the key does not exist.
-    Value(Option<Value>),
+    /// The value of a key, with its revision and expiry; `None` if the key does not exist.
+    Value(Option<KeyEntry>),
     Account(Account),
     Rows(ScanRows),
     /// The new number in a counter.
@@ -44,10 +46,11 @@ pub enum Reply {
     /// A read of a record, label, pending transfer or outcome was left out, because the reads before it in the query
     /// took too many pages or bytes. Ask for it again; the first read of a query is never left out.
     Later(Nothing),
+    Keys(KeyPage),
 }
 wire_enum!(Reply {
     1 => Done, 2 => Value, 3 => Account, 4 => Rows, 5 => Number, 6 => Length, 7 => Swapped, 8 => Listed,
-    9 => Record, 10 => Label, 11 => Hold, 12 => Recorded, 13 => Later,
+    9 => Record, 10 => Label, 11 => Hold, 12 => Recorded, 13 => Later, 14 => Keys,
 });
 
 impl Reply {
@@ -57,6 +60,7 @@ impl Reply {
             Reply::Rows(ScanRows { rows, .. }) => {
                 ROW_BYTES * rows.len() + planted!(Bug::ScanEndUncounted => rows.encoded_len(), else self.encoded_len())
             }
+            Reply::Keys(page) => ROW_BYTES * page.found.rows.len() + self.encoded_len(),
             Reply::Listed(listed) => self.encoded_len().max(ROW_BYTES * listed.rows.len()),
             _ => self.encoded_len(),
         }
@@ -65,12 +69,29 @@ impl Reply {
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ScanRows {
-    /// Keys and values, in the order of the keys.
-    pub rows: Vec<(Key, Value)>,
+    /// In the order of the keys.
+    pub rows: Vec<(Key, KeyEntry)>,
     /// The key at which to continue, if the limit was reached before the end of the range.
     pub next: Option<Key>,
 }
 wire_struct!(ScanRows { rows, next });
+
+impl ScanRows {
+    /// The first of some sorted rows: up to `limit` of them, and up to half of [`REPLIES_LIMIT`] bytes.
+    pub fn page<'a>(rows: impl Iterator<Item = (&'a Key, &'a KeyEntry)>, limit: usize) -> ScanRows {
+        let mut page = ScanRows::default();
+        let mut bytes = 0;
+        for (key, entry) in rows {
+            bytes += ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len();
+            if page.rows.len() == limit || bytes > REPLIES_LIMIT / 2 {
+                page.next = Some(key.clone());
+                break;
+            }
+            page.rows.push((key.clone(), entry.clone()));
+        }
+        page
+    }
+}
 
 /// The previous values of two swapped keys. Between groups, each one first knows only its own side.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -81,7 +81,7 @@ impl LedgerSetting {
     /// updates only one ledger, and a chart comes first in it.
     pub fn operations(self, ledger: u32, value: Value) -> [Operation; 2] {
         let update = Update { setting: Some(self), ..Update::of(AccountId::of_ledger(ledger), ledger) };
-        [Operation::Update(update), Operation::Put(Put { key: self.key(ledger), value })]
+        [Operation::Update(update), Operation::Put(Put::new(self.key(ledger), value))]
     }
 
     /// A transaction of only these operations.

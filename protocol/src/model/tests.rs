@@ -13,7 +13,7 @@ fn value(text: &str) -> Value {
 }
 
 fn put(text: &str) -> Operation {
-    Operation::Put(Put { key: key(text), value: value("v") })
+    Operation::Put(Put::new(key(text), value("v")))
 }
 
 fn swap(left: &str, right: &str) -> Operation {

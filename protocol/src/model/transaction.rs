@@ -24,6 +24,7 @@ use super::controls::{Freeze, Update};
 use super::digest::ContentDigest;
 use super::grant::Grant;
 use super::key::Key;
+use super::key_entry::TTL_RANGE;
 use super::name::{Label, LedgerDefinition, SCALE_LIMIT, TxnName};
 use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
 use super::outcome::Reason;
@@ -76,6 +77,13 @@ pub struct Transaction {
     pub labels: Vec<Label>,
     /// Its name, and the rest of its record; `None` for a transaction with a raw id.
     pub naming: Option<Box<Naming>>,
+    /// Whether it stores no outcome when it commits or its condition fails, so that a heartbeat adds nothing to the
+    /// history. It must be one put or deletion, under one condition on the revision of the same key. No revision
+    /// returns, so it cannot commit twice.
+    ///
+    /// The repetition of such a commit is rejected for its condition, and a lookup or a cancellation of its id says
+    /// nothing. Read the key to find out what has happened.
+    pub is_unrecorded: bool,
 }
 
 impl Encode for Transaction {
@@ -102,7 +110,8 @@ impl Decode for Transaction {
         let mut left = more;
         let labels = reader.trailing_field(&mut left, |reader| decode_bounded(reader, OPERATIONS_LIMIT))?;
         let naming = reader.trailing_field(&mut left, Decode::decode)?;
-        let transaction = Transaction { id, conditions, operations, labels, naming };
+        let is_unrecorded = reader.trailing_field(&mut left, Decode::decode)?;
+        let transaction = Transaction { id, conditions, operations, labels, naming, is_unrecorded };
         if transaction.fields().1 != Transaction::REQUIRED + more {
             return Err(DEFAULT_AT_END);
         }
@@ -121,15 +130,16 @@ fn stores_nothing(operation: &Operation) -> bool {
 
 impl Transaction {
     /// The names of the fields, in the order of their encoding.
-    pub const FIELDS: &'static [&'static str] = &["id", "conditions", "operations", "labels", "naming"];
+    pub const FIELDS: &'static [&'static str] =
+        &["id", "conditions", "operations", "labels", "naming", "is_unrecorded"];
     /// The number of fields that are never omitted.
     pub const REQUIRED: usize = 3;
 
     /// Its fields, and how many of them are encoded.
-    fn fields(&self) -> ([&dyn Encode; 5], usize) {
-        let Transaction { id, conditions, operations, labels, naming } = self;
-        let count = Transaction::REQUIRED + trailing_field_count([!labels.is_empty(), naming.is_some()]);
-        ([id, conditions, operations, labels, naming], count)
+    fn fields(&self) -> ([&dyn Encode; 6], usize) {
+        let Transaction { id, conditions, operations, labels, naming, is_unrecorded } = self;
+        let more = trailing_field_count([!labels.is_empty(), naming.is_some(), *is_unrecorded]);
+        ([id, conditions, operations, labels, naming, is_unrecorded], Transaction::REQUIRED + more)
     }
 }
 
@@ -149,7 +159,7 @@ fn decode_bounded<T: Decode>(reader: &mut Reader<'_>, limit: usize) -> Result<Ve
 impl Transaction {
     /// A transaction with a raw id, and without labels.
     pub fn new(id: TransferId, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {
-        Transaction { id, conditions, operations, labels: Vec::new(), naming: None }
+        Transaction { id, conditions, operations, labels: Vec::new(), naming: None, is_unrecorded: false }
     }
 
     /// Whether a group that is out of memory delays it. Such a group still accepts a transaction that only ends holds,
@@ -167,7 +177,7 @@ impl Transaction {
         let mut bytes = 0;
         let mut pairs = 0;
         for operation in self.operations.iter().filter(|operation| !stores_nothing(operation)) {
-            let Operation::Put(Put { key, value }) = operation else { return false };
+            let Operation::Put(Put { key, value, .. }) = operation else { return false };
             let Some(start) = frozen.get(&key.part_prefix()) else { return false };
             bytes += key.as_bytes().len().saturating_sub(start.len()) + value.as_bytes().len();
             pairs += 1;
@@ -300,6 +310,20 @@ impl Transaction {
     /// Whether it changes any data. A name always gets a record.
     pub fn writes(&self) -> bool {
         self.naming.is_some() || self.operations.iter().any(Operation::writes)
+    }
+
+    /// Whether it changes a key. Its commit then has a [revision](super::Revision).
+    #[inline]
+    pub fn writes_keys(&self) -> bool {
+        self.operations.iter().any(Operation::writes_key)
+    }
+
+    /// Whether it has the form that an [unrecorded](Transaction::is_unrecorded) transaction needs.
+    pub fn may_be_unrecorded(&self) -> bool {
+        let [Condition::Revision(required)] = &self.conditions[..] else { return false };
+        let [Operation::Put(Put { key, .. }) | Operation::Delete(key)] = &self.operations[..] else { return false };
+        // Under that id, a deletion would pass for an expiry, which has no author.
+        *key == required.key && self.id != key.expiry_id() && self.naming.is_none() && self.labels.is_empty()
     }
 
     /// Whether a grant has the permissions, ledgers, keys, names and amounts that it names. Only the state knows the
@@ -438,6 +462,9 @@ impl Transaction {
         if self.conditions.is_empty() && self.operations.is_empty() && self.naming.is_none() {
             return Some("at least one condition or operation");
         }
+        if self.is_unrecorded && !self.may_be_unrecorded() {
+            return Some("one put or deletion that requires its key's revision, in an unrecorded transaction");
+        }
         self.operation_error().or_else(|| self.name_error()).or_else(|| self.label_error())
     }
 
@@ -543,6 +570,10 @@ impl Transaction {
                 named => ids.extend(named),
             }
             match operation {
+                Operation::Put(Put { key, ttl: Some(ttl), .. }) if key.is_reserved() || !TTL_RANGE.contains(ttl) => {
+                    return Some("a lifetime from 1 ms to 3,650 days, and none for a reserved key");
+                }
+                Operation::Append(Put { ttl: Some(_), .. }) => return Some("an append without a lifetime"),
                 Operation::Put(Put { key, .. })
                 | Operation::Append(Put { key, .. })
                 | Operation::Add(Add { key, .. })

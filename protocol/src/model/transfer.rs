@@ -184,6 +184,17 @@ pub struct ItemResult {
 wire_struct!(ItemResult { index, result, replayed });
 
 impl TxnId {
+    /// The identity of a key's change that has no outcome. A transaction that begins with account 0 never commits, so
+    /// no other change of a key has it.
+    pub fn unrecorded(id: TransferId) -> TxnId {
+        TxnId { id, first: AccountId(0) }
+    }
+
+    /// Whether it is the identity of [such a change](TxnId::unrecorded).
+    pub fn is_unrecorded(self) -> bool {
+        self.first == AccountId(0)
+    }
+
     /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the
     /// same in all groups. It gets no outcome, so another transaction may use it, too, and cannot keep this one out.
     pub fn posting_id(self, index: usize) -> TransferId {

@@ -147,7 +147,7 @@ impl KeptClosing {
 
     /// The write that stores it.
     pub fn put(&self) -> Put {
-        Put { key: self.fence.key(), value: self.to_value() }
+        Put::new(self.fence.key(), self.to_value())
     }
 
     /// Decodes a stored closing.
@@ -212,7 +212,7 @@ mod tests {
             kept.keep(&request, &lines);
             assert_eq!(kept.totals(&request), Some(lines));
         }
-        let Put { key, value } = kept.put();
+        let Put { key, value, .. } = kept.put();
         assert_eq!(KeptClosing::from_entry(&key, &value), Some(kept));
     }
 }

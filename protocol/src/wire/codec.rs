@@ -322,6 +322,11 @@ impl<'a> Reader<'a> {
         if self.skip_nil() { Ok(None) } else { self.text().map(Some) }
     }
 
+    /// Whether the next value is an array of fewer than 16 elements.
+    pub(crate) fn is_at_short_array(&self) -> bool {
+        self.bytes.first().is_some_and(|byte| matches!(Marker::from_u8(*byte), Marker::FixArray(_)))
+    }
+
     pub(super) fn skip_nil(&mut self) -> bool {
         if self.bytes.first() == Some(&NIL) {
             self.bytes = &self.bytes[1..];

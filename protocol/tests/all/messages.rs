@@ -90,11 +90,11 @@ use drachma_protocol::message::txn::{
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{
     Account, AccountControls, Action, Add, AppliedUpdate, BATCH_LIMIT, Balance, BalanceCondition, BalancesAt,
-    CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, LedgerSetting,
-    List, ListFilter, ListOf, ListPage, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT,
-    Operation, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, REPLIES_LIMIT, Reason, RecordFilter,
-    ReleaseHold, Reply, SMALL_TRANSACTIONS_LIMIT, Scan, ScanRows, Sides, Swap, SwappedValues, Transaction, Transfer,
-    Update, UpdateRecord, VALUE_LIMIT,
+    CaptureHold, Condition, CreateResult, Expire, Freeze, IdRecord, ItemResult, KEY_LIMIT, KeyCondition, KeyList,
+    KeyPage, LedgerSetting, List, ListFilter, ListOf, ListPage, ListedRows, Member, MemberChange, Members, NewAccount,
+    OPERATIONS_LIMIT, Operation, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, REPLIES_LIMIT, Reason,
+    RecordFilter, ReleaseHold, Reply, RevisionCondition, SMALL_TRANSACTIONS_LIMIT, Scan, ScanRows, Sides, Swap,
+    SwappedValues, Transaction, Transfer, Update, UpdateRecord, VALUE_LIMIT,
 };
 use drachma_protocol::model::{
     AccountClosure, Change, ChangeContent, ChangeFilter, Checksums, OutcomeChange, Posting, PostingKind, Transition,
@@ -263,7 +263,7 @@ fn every_definition_matches_the_code() {
         Request, ClientCommand, Transfer, TransfersDone, ItemResult, NewAccount,
         CreatedDone, ReadCall, ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap,
         AccountRange, HashLayout, Refused, Nothing, Ballot, PostedTransfer, Attempt, Transaction, KeyCondition,
-        BalanceCondition, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
+        BalanceCondition, Balance, Put, RevisionCondition, KeyList, KeyPage, Add, Swap, Scan, TransactionDone, TransactionsDone,
         TransactionItem, ScanRows, SwappedValues, QueryCall, QueryDone, VersionedReply, WriteCall, WriteDone,
         PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, PlaceHold, CaptureHold,
         ReleaseHold, List, ListFilter, ListPage, PendingTransfer, BalancesAt, IdRecord, Capacity,
@@ -412,10 +412,10 @@ fn every_definition_matches_the_code() {
     assert_eq!(cases(&definitions["TransferResult"]), owned(&results));
     assert_eq!(cases(&definitions["Outcome"]), owned(&results[..1]));
     checked.extend(["TransferResult".to_owned(), "Outcome".to_owned()]);
-    // Its fields are private; a test vector has them.
-    checked.insert("Grant".to_owned());
+    // The fields of a grant are private, and an entry has two forms. Test vectors have both.
+    checked.extend(["Grant", "KeyEntry"].map(str::to_owned));
     // These are tuples in the code, so they have no field names to compare.
-    assert_eq!(definitions["Row"], "[key: Key, value: Value]");
+    assert_eq!(definitions["Row"], "[key: Key, entry: KeyEntry]");
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
     assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");
     assert_eq!(definitions["NewNode"], "[node: NodeId, address: text, directory: DirectoryId]");

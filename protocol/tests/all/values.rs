@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{Action, EncodedAction, ListCursor, Naming, Transaction};
+use drachma_protocol::model::{Action, EncodedAction, KeyEntry, ListCursor, Naming, Revision, Transaction};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::{Decode, Encode, encode_array_len, from_slice, to_vec};
 use proptest::prelude::{Strategy, any};
@@ -157,6 +157,11 @@ impl Generator {
         Some(match name {
             "Flags" => to_vec(&self.number(4)),
             "Key" => self.bytes(1..40),
+            "KeyEntry" => {
+                let value = self.value("Value");
+                let revision = [Revision::INITIAL, self.value("Revision")][self.below(2)];
+                to_vec(&KeyEntry { value, revision, expires_at: self.value("Date?") })
+            }
             "[LostPart]" => to_vec(&["a/", "b/", "c/"].map(bytes::Bytes::from)[..self.below(4)]),
             "ListCursor" => self.bytes(1..ListCursor::LIMIT + 1),
             "ContentDigest" => self.bytes(32..33),

@@ -23,9 +23,9 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::model::{
     Account, Add, Balance, BalanceCondition, CaptureHold, Condition, CreateResult, Flags, Grant, IdRecord, ItemResult,
-    Key, KeyCondition, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation, Outcome,
-    PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply, Scan, ScanRows, Sides,
-    Swap, SwappedValues, Transaction, Transfer, TransferResult, UserRole,
+    Key, KeyCondition, KeyEntry, List, ListCursor, ListFilter, ListOf, ListPage, ListedRows, NewAccount, Operation,
+    Outcome, PendingState, PendingTransfer, PlaceHold, PostedTransfer, Put, Reason, ReleaseHold, Reply, Revision, Scan,
+    ScanRows, Sides, Swap, SwappedValues, Transaction, Transfer, TransferResult, UserRole,
 };
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -171,7 +171,7 @@ fn transaction() -> Transaction {
     let balance = |negative, magnitude| Balance { negative, magnitude };
     let debit = AccountId(17);
     let credit = AccountId(4_211);
-    let put = |name: &str, value: &str| Put { key: key(name), value: text(value) };
+    let put = |name: &str, value: &str| Put::new(key(name), text(value));
     Transaction::new(
         TransferId(0xabc),
         vec![
@@ -355,10 +355,12 @@ fn list() -> Call {
 
 /// Every kind of reply.
 fn replies() -> Vec<Reply> {
-    let rows = vec![(key("user/7"), text("Ada"))];
+    let rows = vec![(key("user/7"), text("Ada").into())];
+    let revision = Revision(1_800_000_000_000_000_001);
+    let lock = KeyEntry { value: text("open"), revision, expires_at: Some(Date(1_800_000_010_000_000)) };
     vec![
         Reply::Done(Nothing {}),
-        Reply::Value(Some(text("open"))),
+        Reply::Value(Some(lock)),
         Reply::Value(None),
         Reply::Account(Account { id: AccountId(17), ledger: 1, code: 1, credits_posted: 250, ..Account::default() }),
         Reply::Rows(ScanRows { rows, next: Some(key("user/8")) }),
@@ -474,10 +476,7 @@ fn found() -> Vec<VersionedReply> {
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn transaction_item(index: u32, result: TransferResult, replies: Option<Vec<Reply>>) -> TransactionItem {
-    TransactionItem {
-        index,
-        done: TransactionDone { result, replayed: false, replies, decision: None, waited_for: None },
-    }
+    TransactionItem { index, done: TransactionDone { replies, ..result.into() } }
 }
 
 fn responses() -> Vec<Value> {
@@ -516,6 +515,7 @@ fn responses() -> Vec<Value> {
                 replies: Some(replies()),
                 decision: None,
                 waited_for: None,
+                revision: Some(Revision(1_800_000_000_000_000_002)),
             }),
         ),
         (
@@ -526,6 +526,7 @@ fn responses() -> Vec<Value> {
                 replies: None,
                 decision: None,
                 waited_for: None,
+                revision: None,
             }),
         ),
         (

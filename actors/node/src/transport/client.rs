@@ -103,7 +103,7 @@ fn reserved_bytes(call: &Call) -> usize {
 fn max_result_size(operation: &Operation) -> usize {
     match operation {
         Operation::Get(_) => VALUE_LIMIT,
-        Operation::Scan(_) => REPLIES_LIMIT / 2,
+        Operation::Scan(_) | Operation::Keys(_) => REPLIES_LIMIT / 2,
         Operation::List(list) => list.limit.min(LIST_LIMIT) as usize * list.of.row_size(),
         Operation::Record(_) => RECORD_LIMIT,
         Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => size_of::<PendingTransfer>(),

@@ -109,7 +109,7 @@ mod tests {
         let pending = TransferId(4);
         let capture =
             Operation::Capture(Box::new(CaptureHold { id, pending, debit, credit, ..CaptureHold::default() }));
-        let put = Operation::Put(Put { key: key.clone(), value: Value::new("b").unwrap() });
+        let put = Operation::Put(Put::new(key.clone(), Value::new("b").unwrap()));
         let delete = Operation::Delete(key);
         let batch = [vec![&hold], vec![&capture, &delete], vec![&capture, &put], vec![&delete], vec![&capture, &hold]];
         let batch = batch

@@ -49,7 +49,7 @@ pub(super) fn respond(origin: Origin, response: Response, effects: &mut Effects)
 /// The cost of a query; that of one account is 1. A page of rows uses up a whole slice.
 pub(super) fn cost(operations: &[Operation]) -> usize {
     let cost = |operation: &Operation| match operation {
-        Operation::List(_) => SLICE,
+        Operation::List(_) | Operation::Keys(_) => SLICE,
         Operation::Scan(_) => SLICE / 8,
         _ if operation.is_query_only() => SLICE / 64, // It may read pages.
         _ => 1,

@@ -317,7 +317,7 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
         "decided" => {
             let verdict = words.verdict();
             let leader = words.key("leader").map_or(attempt.ballot, round);
-            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: Vec::new() }
+            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: Vec::new(), revision: None }
         }
         "resolved" => TxnOutput::Resolved { txn, attempt },
         _ => {
@@ -326,7 +326,7 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
                 other => Outcome::Rejected(reason(other)),
             };
             let replayed = TransferResult::Done(outcome).is_outcome();
-            TxnOutput::Known { txn, attempt, outcome, replayed, replies: None, decision: None }
+            TxnOutput::Known { txn, attempt, outcome, replayed, replies: None, decision: None, revision: None }
         }
     }
 }

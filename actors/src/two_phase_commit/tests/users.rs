@@ -7,7 +7,7 @@ use super::*;
 /// Sends a transaction with a value of 256 KiB and a short deadline, `id` seconds after the start. Returns whether it
 /// begins.
 fn begins(role: &mut Coordinator, id: u64, by: &Grant) -> bool {
-    let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
+    let put = Put::new(Key::new("orders/1").unwrap(), Value::new(vec![0; VALUE_LIMIT]).unwrap());
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];
     let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
     let kind = CommandKind::TransactionAcross;
@@ -58,7 +58,8 @@ fn endless_read(role: &mut Coordinator, id: u64, by: &Grant) -> Begin {
 
 /// What the replica reports when it begins a read and votes for it with a value of 256 KiB.
 fn large_vote(Begin { txn, attempt, .. }: Begin) -> Input {
-    let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
+    let values =
+        vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT]).map(Into::into)) }];
     let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at: Moment::default(), values };
     events(vec![TxnOutput::Begun { txn, attempt }, voted])
 }

@@ -323,9 +323,9 @@ impl RandomHistory {
         let key = self.key(here);
         let number = self.rng.below(100) as i64;
         match self.rng.below(18) {
-            0 | 1 => Operation::Put(Put { key, value: number.into() }),
+            0 | 1 => Operation::Put(Put::new(key, number.into())),
             2 => Operation::Delete(key),
-            3 => Operation::Append(Put { key, value: number.into() }),
+            3 => Operation::Append(Put::new(key, number.into())),
             4 => Operation::Add(Add { key, delta: number }),
             5 => Operation::Get(key),
             6 => Operation::Scan(Scan { from: key, to: None, limit: 3 }),
@@ -517,6 +517,7 @@ fn reply_to(operation: &Operation) -> Reply {
             Reply::Done(Nothing {})
         }
         Operation::List(_)
+        | Operation::Keys(_)
         | Operation::Record(_)
         | Operation::Label(_)
         | Operation::ReadHold(_)
@@ -526,7 +527,7 @@ fn reply_to(operation: &Operation) -> Reply {
         Operation::Append(_) => Reply::Length(7),
         Operation::Add(_) => Reply::Number(-7),
         Operation::Swap(_) => Reply::Swapped(SwappedValues { left: Some(Value::from(1)), right: None }),
-        Operation::Get(_) => Reply::Value(Some(Value::from(2))),
+        Operation::Get(_) => Reply::Value(Some(Value::from(2).into())),
         Operation::Scan(_) => Reply::Rows(ScanRows::default()),
         Operation::Read(_) => Reply::Account(drachma_protocol::model::Account::default()),
     }
@@ -569,7 +570,7 @@ pub(super) fn begin_cross_group(id: u128, operations: Vec<Operation>) -> Command
 
 /// A write to a key of the other group.
 pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
-    Operation::Put(Put { key: key_of(map, G2, 0, 0), value: Value::from(1) })
+    Operation::Put(Put::new(key_of(map, G2, 0, 0), Value::from(1)))
 }
 
 /// Submits a transaction within this group.

@@ -1,6 +1,8 @@
 //! A key has the value that the kept transactions give it, or is absent and listed.
 
 use super::*;
+use crate::tests::key_expiry::put_for;
+use crate::tests::revisions::unrecorded;
 
 /// Makes a group drop all changes of keys, now and later.
 fn drop_changes(fixture: &mut LedgerFixture) {
@@ -86,4 +88,25 @@ fn a_gap_in_a_backup_costs_only_the_keys_that_it_concerns() {
     g1.time = 20;
     g1.run([]);
     assert_eq!(merge([survivor(&g1, 4), healthy(&g2), saved]).value(&flooded), Some("old"));
+}
+
+#[test]
+fn renewals_and_expiries_are_kept_unless_they_build_on_a_write_that_is_left_out() {
+    let (mut g1, mut g2) = pair();
+    let [renewed, expired, tainted, revived] = [0, 1, 2, 3].map(|number| key_of(G2, number));
+    g2.committed(&transaction_of(1, &[put_for(&renewed, "a", 1), put_for(&expired, "a", 1), put(&revived, "old")]));
+    let lost = [pay(1, 2, 1), put(&tainted, "lost"), put_for(&revived, "lost", 1)];
+    finish(&mut g1, &mut g2, transaction_of(2, &lost));
+    for (id, key) in [(3, &renewed), (4, &tainted)] {
+        let revision = g2.key_entry(key).unwrap().revision;
+        g2.committed(&unrecorded(id, key, revision, put_for(key, "b", 9)));
+    }
+    g2.time = 2_000;
+    g2.run([]);
+    assert_eq!([&expired, &revived].map(|key| g2.key_entry(key)), [None, None]);
+
+    let after = merge([survivor(&g1, 1), majority(&g2)]);
+    assert_eq!(after.kinds(), ["incomplete", "dependent"]);
+    assert_eq!(after.books.keys.get(&renewed), g2.key_entry(&renewed).as_ref());
+    assert_eq!([&expired, &tainted, &revived].map(|key| after.value(key)), [None, None, Some("old")]);
 }

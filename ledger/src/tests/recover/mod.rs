@@ -217,7 +217,7 @@ impl Recovered {
     }
 
     fn value(&self, key: &Key) -> Option<&str> {
-        self.books.keys.get(key).map(|value| str::from_utf8(value.as_bytes()).unwrap())
+        self.books.keys.get(key).map(|entry| str::from_utf8(entry.value.as_bytes()).unwrap())
     }
 
     /// The causes of the transactions that are left out, and the kind of each lost key.

@@ -16,7 +16,7 @@ fn key(number: u64) -> (TxnId, Attempt) {
 /// The prepare of a transaction that writes a value of this size.
 fn prepare_of(number: u64, bytes: usize) -> Prepare {
     let (txn, attempt) = key(number);
-    let put = Operation::Put(Put { key: Key::new("k").unwrap(), value: Value::new(vec![0; bytes]).unwrap() });
+    let put = Operation::Put(Put::new(Key::new("k").unwrap(), Value::new(vec![0; bytes]).unwrap()));
     let action = Action::from(Transaction::new(txn.id, Vec::new(), vec![put])).into();
     let is_ordered = number % 2 == 1;
     let participants = Default::default();

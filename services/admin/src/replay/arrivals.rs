@@ -65,7 +65,8 @@ impl LogReplay {
         let mut next = Some(None);
         while let Some(from) = next {
             let page = ledger.view().keys_page(&KeysCall { shard, from, limit: PAGE });
-            self.keys.extend(page.rows.into_iter().filter(|(key, _)| map.shard_of_key(key) == shard));
+            let rows = page.rows.into_iter().filter(|(key, _)| map.shard_of_key(key) == shard);
+            self.keys.extend(rows.map(|(key, entry)| (key, entry.value)));
             next = page.next.filter(|(of, _)| *of == shard).map(|(_, key)| Some(key));
         }
     }

@@ -16,8 +16,8 @@ use drachma_protocol::message::bundle::Bundle;
 use drachma_protocol::message::client::{TransactionDone, TransactionItem, VersionedReply};
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Resolve, Verdict};
 use drachma_protocol::model::{
-    Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, SwappedValues,
-    Transaction, Transfer, TransferResult, TxnName, UserName, Value,
+    Account, Action, Balance, Change, ChangeContent, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap,
+    SwappedValues, Transaction, Transfer, TransferResult, TxnName, UserName, Value,
 };
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{from_slice, from_stored};
@@ -183,6 +183,7 @@ impl LogReplay {
             }
         }
 
+        let unseen = self.unseen_key_changes();
         let outputs = apply_entry(&mut self.ledger, entry.to_vec());
         let late = outputs.iter().filter_map(|output| match output {
             ApplyOutput::Client(ClientOutput { command, result: CommandResult::Late(item) }) => {
@@ -204,6 +205,8 @@ impl LogReplay {
             names: BTreeMap::new(),
             list: Vec::new(),
         };
+        // No transaction sees a key that expires in the same entry, so these come first.
+        self.record_expiries(&unseen, &mut records);
         // In the order of the outputs, because values depend on it.
         for output in outputs {
             match output {
@@ -221,6 +224,36 @@ impl LogReplay {
         Ok(records.list)
     }
 
+    /// The number of the next change in each queue of keys' changes; nothing if no key can expire.
+    fn unseen_key_changes(&self) -> BTreeMap<(ShardId, Option<UserName>), u64> {
+        let mut unseen = BTreeMap::new();
+        if self.ledger.view().next_due().is_some() {
+            for shard in self.ledger.view().map().shards_of(self.genesis.group) {
+                for queue in self.ledger.timeline().key_queues(shard).into_iter().flatten() {
+                    unseen.insert((shard, queue.user.cloned()), queue.numbers().end);
+                }
+            }
+        }
+        unseen
+    }
+
+    /// Records the expiries of keys, which have no command and no output, from the changes that the entry has added.
+    fn record_expiries(&mut self, unseen: &BTreeMap<(ShardId, Option<UserName>), u64>, records: &mut EntryRecords<'_>) {
+        let shards: BTreeSet<ShardId> = unseen.keys().map(|(shard, _)| *shard).collect();
+        for shard in shards {
+            for queue in self.ledger.timeline().key_queues(shard).into_iter().flatten() {
+                let first = unseen.get(&(shard, queue.user.cloned())).copied().unwrap_or_default();
+                for row in queue.changes(first.max(queue.numbers().start)).filter(Change::is_key_expiry) {
+                    let ChangeContent::Key((key, _)) = row.what else { continue };
+                    self.keys.remove(&key);
+                    for event in [RecordEvent::Start, RecordEvent::Set(key, None), RecordEvent::Commit] {
+                        records.push(row.txn, event);
+                    }
+                }
+            }
+        }
+    }
+
     fn is_settled(&self, txn: TxnId) -> bool {
         self.ledger.view().outcome(txn).is_some()
     }
@@ -232,10 +265,10 @@ impl LogReplay {
             let RecordEvent::Set(key, _) = &record.event else { continue };
             if let LedgerQueryResult::Ready(found) =
                 self.ledger.peek(&[Operation::Get(key.clone())], &Grant::UNRESTRICTED)
-                && let [VersionedReply { reply: Reply::Value(value), .. }] = &found[..]
+                && let [VersionedReply { reply: Reply::Value(entry), .. }] = &found[..]
             {
-                match value {
-                    Some(value) => self.keys.insert(key.clone(), value.clone()),
+                match entry {
+                    Some(entry) => self.keys.insert(key.clone(), entry.value.clone()),
                     None => self.keys.remove(key),
                 };
             }
@@ -541,12 +574,7 @@ impl LogReplay {
                     let side = |key, there| if self.owns(key, begun) { held(key) } else { there };
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
-                Operation::Transfer(_) | Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => Vec::new(),
-                Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) | Operation::Update(_) => Vec::new(),
-                Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::List(_) => Vec::new(),
-                Operation::Record(_) | Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => {
-                    Vec::new()
-                }
+                _ => Vec::new(),
             };
             for (key, value) in values {
                 if !self.owns(key, begun) {

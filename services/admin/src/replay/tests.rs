@@ -216,7 +216,7 @@ fn value(text: &str) -> Value {
 }
 
 fn put(key: &Key, text: &str) -> Operation {
-    Operation::Put(Put { key: key.clone(), value: value(text) })
+    Operation::Put(Put::new(key.clone(), value(text)))
 }
 
 fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
@@ -277,7 +277,7 @@ fn a_local_transaction_reports_each_new_value_and_balance_once() {
         Vec::<String>::new(),
         "it is reported once"
     );
-    let second = transaction(2, vec![Operation::Append(Put { key: key.clone(), value: value("x") })]);
+    let second = transaction(2, vec![Operation::Append(Put::new(key.clone(), value("x")))]);
     assert_eq!(record_lines_for_key(&key, &mut replay, vec![transaction_command(&second)])[1], "<2, Update, k, 6x>");
     let wrong = transaction(3, vec![add(1)]);
     assert_eq!(
