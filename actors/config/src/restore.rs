@@ -91,7 +91,7 @@ pub(super) fn check(source: &ConfigSource<'_>, raw: &raw::Raw) -> Result<Restore
         return Ok(Restore::default());
     };
     let read = |text: &Spanned<String>| match text.get_ref().parse() {
-        Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
+        Ok(ChangeCursor { cluster, timestamp, txn: None, anchor: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
         _ => Err(source
             .error(text.span(), "this is not a cut; `drachma backup restore URL --prepare FILE` writes [restore]")),
     };

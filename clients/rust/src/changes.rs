@@ -43,7 +43,7 @@ pub enum ChangesError {
     Cursor(#[from] CursorError),
     /// Changes of keys up to this timestamp are no longer kept. Changes of the ledger always are.
     #[error(
-        "keys_trimmed: the cluster no longer has all changes of keys after this cursor; continue without keys, scan them again, or \
+        "keys_trimmed: the cluster no longer has all changes of keys after this cursor; continue without keys, list them again, or \
          read a backup. [limits] key_change_bytes and key_change_seconds decide how many it keeps"
     )]
     KeysTrimmed(Timestamp),
@@ -159,7 +159,8 @@ impl Client {
     }
 
     /// The cursor after all changes below a [cut](Client::cut). Unlike [`ChangeCursor::before`], it proves the last of
-    /// them.
+    /// them. Expiries and unrecorded writes of keys may follow it, unless it is [advanced](ChangeCursor::advanced_to) to
+    /// the cut.
     ///
     /// # Errors
     /// As [`Client::origin`].
@@ -338,20 +339,16 @@ impl Changes {
             }
         }
         let Some(window) = &mut self.held else { return Ok(None) };
-        if !self.is_proved && !self.cursor.is_proved_by(window) {
+        // The cursor's own change of a key may have been dropped. That is a gap, and no sign of a rollback.
+        let is_own_gap =
+            !self.allows_gaps && window.trimmed.is_some() && self.cursor.txn.is_some() && !self.cursor.is_through();
+        if !self.is_proved && !is_own_gap && !self.cursor.is_proved_by(window) {
             self.fetcher.prove(self.cursor).await?;
         }
         self.is_proved = true;
-        // Changes of keys are trimmed, but their transactions also leave permanent rows. If no such row lies between
-        // the cursor and the end of the gap, this reader has missed nothing.
-        if !self.allows_gaps
-            && let Some(trimmed) = window.trimmed
-            && self.cursor.is_through()
-        {
-            let newest = self.cursor.timestamp;
-            if trimmed <= newest || self.fetcher.newest_before(trimmed.next()).await? <= newest {
-                window.trimmed = None;
-            }
+        // A reader has missed nothing if it has passed the whole gap.
+        if !self.allows_gaps && self.cursor.is_through() {
+            window.trimmed.take_if(|trimmed| *trimmed <= self.cursor.timestamp);
         }
 
         // A partitioned replica also appears to have nothing newer, so only the leaders can confirm that the window is

@@ -17,6 +17,9 @@ use crate::time::Timestamp;
 /// back lacks that transaction, and refuses the cursor. So a reader's cursor stays at the last transaction, however far
 /// it has read.
 ///
+/// The expiry of a key and an unrecorded write leave no permanent row, so they prove nothing. A cursor beyond them has an
+/// `anchor` instead.
+///
 /// Its text has hexadecimal digits and hyphens, and at most 115 characters.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ChangeCursor {
@@ -25,6 +28,8 @@ pub struct ChangeCursor {
     pub timestamp: Timestamp,
     /// So are those with this very timestamp, up to and including this transaction.
     pub txn: Option<TxnId>,
+    /// Only without `txn`: the timestamp of an earlier transaction that serves as its proof.
+    pub anchor: Option<Timestamp>,
 }
 
 /// Sorts after every other transaction of a timestamp.
@@ -60,17 +65,34 @@ impl ChangeCursor {
 
     /// The position after all changes below a timestamp.
     pub fn before(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
-        ChangeCursor { cluster, timestamp, txn: None }
+        ChangeCursor { cluster, timestamp, txn: None, anchor: None }
     }
 
     /// The position after the transaction of a row.
     pub fn after(cluster: ClusterId, row: &Change) -> ChangeCursor {
-        ChangeCursor { cluster, timestamp: row.at.timestamp, txn: Some(row.txn) }
+        ChangeCursor { cluster, timestamp: row.at.timestamp, txn: Some(row.txn), anchor: None }
     }
 
     /// The position after all transactions with a timestamp. There must be one.
     pub fn through(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
-        ChangeCursor { cluster, timestamp, txn: Some(LAST) }
+        ChangeCursor { cluster, timestamp, txn: Some(LAST), anchor: None }
+    }
+
+    /// The position after all changes below a timestamp, unless this cursor is further. It keeps this one's proof, if
+    /// that is of a whole timestamp.
+    #[must_use]
+    pub fn advanced_to(self, timestamp: Timestamp) -> ChangeCursor {
+        if timestamp.0 <= self.timestamp.0.saturating_add(self.is_through().into()) {
+            return self;
+        }
+        let anchor = self.anchor.or((self.is_through() && self.needs_proof()).then_some(self.timestamp));
+        ChangeCursor { anchor, ..ChangeCursor::before(self.cluster, timestamp) }
+    }
+
+    /// The cursor directly after the transaction that must be found to prove this one.
+    #[must_use]
+    pub fn claim(self) -> ChangeCursor {
+        self.anchor.map_or(self, |anchor| ChangeCursor::through(self.cluster, anchor))
     }
 
     /// The position after a window that continues from this cursor. It names its transaction if it can, which proves
@@ -82,18 +104,21 @@ impl ChangeCursor {
         let is_beyond =
             window.newest > Timestamp(0) && last.is_none_or(|cursor| has_keys || cursor.timestamp < window.newest);
         let whole = is_beyond.then(|| ChangeCursor::through(self.cluster, window.newest));
-        [last, whole]
-            .into_iter()
-            .flatten()
-            .chain([self])
-            .max_by_key(|cursor| (cursor.timestamp, cursor.txn))
-            .unwrap_or(self)
+        let furthest = |cursors: [Option<ChangeCursor>; 2]| {
+            let all = cursors.into_iter().flatten().chain([self]);
+            all.max_by_key(|cursor| (cursor.timestamp, cursor.txn)).unwrap_or(self)
+        };
+        // Rows beyond `newest` are changes of keys that may have no permanent row.
+        match last.filter(|last| window.newest < last.timestamp && last.timestamp < window.until) {
+            Some(last) => furthest([None, whole]).advanced_to(last.timestamp.next()),
+            None => furthest([last, whole]),
+        }
     }
 
     /// Whether the cursor names a transaction that must be found in the stream. Those at timestamp 0, which create the
     /// opening accounts, always exist.
     pub fn needs_proof(&self) -> bool {
-        self.txn.is_some() && self.timestamp > Timestamp(0)
+        self.anchor.is_some() || (self.txn.is_some() && self.timestamp > Timestamp(0))
     }
 
     /// Whether it is after all transactions of its timestamp.
@@ -104,9 +129,12 @@ impl ChangeCursor {
     /// Whether a window contains the transaction that the cursor claims. `false` only refutes the cursor if the window
     /// has all rows of that timestamp.
     pub fn is_proved_by(&self, window: &ChangeWindow) -> bool {
+        let claim = self.claim();
         let is_own =
-            |row: &Change| row.at.timestamp == self.timestamp && (self.is_through() || self.txn == Some(row.txn));
-        !self.needs_proof() || (self.is_through() && window.newest == self.timestamp) || window.rows.iter().any(is_own)
+            |row: &Change| row.at.timestamp == claim.timestamp && (claim.is_through() || claim.txn == Some(row.txn));
+        !claim.needs_proof()
+            || (claim.is_through() && window.newest == claim.timestamp)
+            || window.rows.iter().any(is_own)
     }
 
     /// Whether a row is before it.
@@ -133,7 +161,11 @@ impl ChangeCursor {
 impl fmt::Display for ChangeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}-{:016x}", self.cluster.0, self.timestamp.0)?;
-        self.txn.map_or(Ok(()), |txn| write!(f, "-{:x}-{:x}", txn.id.0, txn.first.0))
+        match (self.txn, self.anchor) {
+            (Some(txn), _) => write!(f, "-{:x}-{:x}", txn.id.0, txn.first.0),
+            (None, Some(anchor)) => write!(f, "-{:016x}", anchor.0),
+            (None, None) => Ok(()),
+        }
     }
 }
 
@@ -143,14 +175,14 @@ impl FromStr for ChangeCursor {
     fn from_str(text: &str) -> Result<ChangeCursor, CursorError> {
         let numbers: Option<Vec<u128>> =
             text.splitn(4, '-').map(|digits| u128::from_str_radix(digits, 16).ok()).collect();
-        let (cluster, timestamp, txn) = match numbers.as_deref() {
-            Some(&[cluster, timestamp]) => (cluster, timestamp, None),
-            Some(&[cluster, timestamp, id, first]) => {
-                (cluster, timestamp, Some(TxnId { id: TransferId(id), first: AccountId(first) }))
-            }
+        let Some(&[cluster, timestamp, ref rest @ ..]) = numbers.as_deref() else { return Err(CursorError::Malformed) };
+        let mut cursor = ChangeCursor::before(ClusterId(cluster), Timestamp(timestamp as u64));
+        match *rest {
+            [] => {}
+            [anchor] if (1..timestamp).contains(&anchor) => cursor.anchor = Some(Timestamp(anchor as u64)),
+            [id, first] => cursor.txn = Some(TxnId { id: TransferId(id), first: AccountId(first) }),
             _ => return Err(CursorError::Malformed),
-        };
-        let cursor = ChangeCursor { cluster: ClusterId(cluster), timestamp: Timestamp(timestamp as u64), txn };
+        }
         // Only one text for each cursor, so that a truncated timestamp is not taken for an earlier one.
         if cursor.to_string() == text { Ok(cursor) } else { Err(CursorError::Malformed) }
     }
@@ -159,14 +191,16 @@ impl FromStr for ChangeCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{ChangeContent, Key};
     use crate::placement::layout::Layout;
+    use crate::time::Moment;
 
     const TXN: Option<TxnId> = Some(TxnId { id: TransferId(u128::MAX), first: AccountId(7) });
 
     #[test]
     fn a_cursor_has_one_text() {
         for txn in [None, TXN] {
-            let cursor = ChangeCursor { cluster: ClusterId(5), timestamp: Timestamp(1 << 60), txn };
+            let cursor = ChangeCursor { txn, ..ChangeCursor::before(ClusterId(5), Timestamp(1 << 60)) };
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
         let text = ChangeCursor::start(ClusterId(5)).to_string();
@@ -176,12 +210,30 @@ mod tests {
     }
 
     #[test]
+    fn a_cursor_beyond_changes_of_keys_keeps_the_proof_of_the_last_permanent_row() {
+        let cluster = ClusterId(5);
+        let window = |newest, timestamp| {
+            let at = Moment { timestamp: Timestamp(timestamp), ..Moment::default() };
+            let what = ChangeContent::Key((Key::new("k").unwrap(), None));
+            let rows = vec![Change { at, txn: TXN.unwrap(), by: None, what }];
+            ChangeWindow { until: Timestamp(99), newest: Timestamp(newest), rows, ..ChangeWindow::default() }
+        };
+        let recorded = ChangeCursor::start(cluster).past(&window(10, 10), true);
+        assert_eq!(recorded, ChangeCursor::through(cluster, Timestamp(10)));
+        let expired = recorded.past(&window(0, 20), true).past(&window(0, 30), true);
+        assert_eq!((expired.timestamp, expired.txn, expired.claim()), (Timestamp(31), None, recorded));
+        assert_eq!(expired.to_string().parse(), Ok(expired));
+        assert!(expired.is_proved_by(&window(10, 10)) && !expired.is_proved_by(&window(0, 30)));
+        assert_eq!(expired.past(&window(40, 50), true).claim().timestamp, Timestamp(40));
+    }
+
+    #[test]
     fn a_cursor_of_the_old_cluster_is_valid_up_to_the_restored_cut() {
         let old = ClusterId(1);
         let new = ClusterId(2);
         let ancestors = vec![(ClusterId(1), Timestamp(10))];
         let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors };
-        let at = |cluster, timestamp, txn| ChangeCursor { cluster, timestamp: Timestamp(timestamp), txn };
+        let at = |cluster, timestamp, txn| ChangeCursor { txn, ..ChangeCursor::before(cluster, Timestamp(timestamp)) };
         assert_eq!(at(old, 9, TXN).in_stream(new, &origin), Ok(at(new, 9, TXN)));
         assert_eq!(at(old, 10, None).in_stream(new, &origin), Ok(at(new, 10, None)));
         assert_eq!(at(old, 10, TXN).in_stream(new, &origin), Err(CursorError::Diverged(at(new, 10, None))));

@@ -17,7 +17,7 @@ use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaWatermark, Rows
 use crate::message::client::Response;
 use crate::message::command::FORMAT;
 use crate::message::cut::CutRequest;
-use crate::model::{Change, ChangeFilter, ListCursor, Sides};
+use crate::model::{Change, ChangeContent, ChangeFilter, ListCursor, Sides};
 use crate::placement::layout::Layout;
 use crate::planted::planted;
 use crate::time::{Date, Moment, Timestamp};
@@ -403,7 +403,8 @@ impl StreamReader {
         if !window::merge(&mut window.rows) {
             self.end_before_unpaired(&mut window)?;
         }
-        let last = window.rows.last().map(|row| &row.at.timestamp).filter(|timestamp| **timestamp < window.until);
+        let last = window.rows.iter().rfind(|row| !matches!(row.what, ChangeContent::Key(_)));
+        let last = last.map(|row| &row.at.timestamp).filter(|timestamp| **timestamp < window.until);
         let newest = seen.range(window.since..window.until).next_back().max(last);
         window.newest = newest.copied().unwrap_or_default();
         if !self.keeps_commits {

@@ -35,8 +35,8 @@ pub struct ChangeWindow {
     pub trimmed: Option<Timestamp>,
     /// With `trimmed`: the keys that they may have changed.
     pub lost: KeyParts,
-    /// The timestamp of its last transaction, selected or not; 0 if it has none. After a window was shortened, it may
-    /// be that of an earlier one, but never below that of its last row.
+    /// The timestamp of its last transaction with a permanent row, selected or not; 0 if it has none. After a window
+    /// was shortened, it may be that of an earlier one. Only changes of keys can be beyond it.
     pub newest: Timestamp,
     /// Whether it reaches everything that the replicas had applied when they were asked. The client library only says
     /// so if the leaders have confirmed that within the last second.

@@ -50,8 +50,13 @@ impl<'a> Coverage<'a> {
             return Err(coverage.error("it has other shards or opening accounts".to_owned()));
         }
         // The end of an idle cluster's backup may be far beyond its last change.
-        let needed = coverage.end.min(old.last.tip.newest.next());
-        if new.last.tip.checked < needed {
+        let mut last_change = old.last.tip.newest;
+        // Only expiries and unrecorded writes of keys can follow its last permanent row.
+        let mut later = old.windows(last_change.next());
+        while let Some(window) = later.next().await? {
+            last_change = window.rows.last().map_or(last_change, |row| row.at.timestamp);
+        }
+        if new.last.tip.checked < coverage.end.min(last_change.next()) {
             return Err(coverage.error(format!("it has no check after the old backup's last change; {CONTINUE}")));
         }
         if !new.has_keys() {

@@ -75,7 +75,7 @@ impl Backup {
         if !cursor.needs_proof() {
             return Ok(true);
         }
-        Ok(self.windows(cursor.timestamp).next().await?.is_some_and(|window| cursor.is_proved_by(&window)))
+        Ok(self.windows(cursor.claim().timestamp).next().await?.is_some_and(|window| cursor.is_proved_by(&window)))
     }
 
     /// Hashes a range of the cluster's stream. Waits while a group is down.

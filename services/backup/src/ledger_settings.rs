@@ -53,12 +53,14 @@ impl LedgerSettings {
         for account in books.accounts().filter(|account| account.id.is_definition()) {
             let key = LedgerSetting::TimeZone.key(account.ledger);
             let zone = match books.keys.get(&key) {
-                Some(value) => Some(String::from_utf8_lossy(value.as_bytes()).into_owned()),
+                Some(entry) => Some(String::from_utf8_lossy(entry.value.as_bytes()).into_owned()),
                 None if lost.as_ref().is_some_and(|lost| lost.has(&key)) => None,
                 None => Some(Calendar::DEFAULT_ZONE.to_owned()),
             };
             zones.insert(account.id, zone);
-            if let Some(chart) = books.keys.get(&Chart::key(account.ledger)).and_then(Chart::from_value) {
+            if let Some(chart) =
+                books.keys.get(&Chart::key(account.ledger)).and_then(|entry| Chart::from_value(&entry.value))
+            {
                 latest_charts.insert(account.ledger, chart);
             }
         }

@@ -10,7 +10,7 @@ use drachma_backup::Backup;
 use drachma_client::books::{Events, GivenDate, LedgerName, LedgerRef};
 use drachma_client::{
     ChangeContent, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, ClusterId, CursorError, Date,
-    Status, Timestamp,
+    Status, StreamOrigin, Timestamp,
 };
 use drachma_formats::date;
 use drachma_http::{ChangeTransaction, Event};
@@ -160,7 +160,13 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     let deadline = Some(context.timeout);
     let mut waits = WaitReporter::default();
     let filter = args.with_keys(args.selection.resolve(context).await?);
-    let from = waits.cursor(context, args.from, &args.selection).await?;
+    let from = waits.cursor(context, args.from, &args.selection, args.keys.is_some()).await?;
+    let origin = loop {
+        match context.client.origin(deadline).await {
+            Ok(origin) => break origin,
+            Err(error) => waits.check_retryable(context, error)?,
+        }
+    };
     let mut stream = loop {
         let opened = if args.named {
             context.books.events(from, filter.clone(), deadline).await.map(|events| Stream::Events(Box::new(events)))
@@ -183,7 +189,7 @@ pub(crate) async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
             stream.stop_at(end);
             needs_end = end.is_none();
         }
-        should_find_end = match stream.print_next(deadline).await {
+        should_find_end = match stream.print_next(&origin, deadline).await {
             Ok(Some(printed)) => {
                 if !needs_end {
                     waits.0 = None;
@@ -218,11 +224,15 @@ impl Stream {
     }
 
     /// Prints the next window, and returns whether it is current; `None` at the end.
-    async fn print_next(&mut self, deadline: Option<Duration>) -> Result<Option<std::io::Result<bool>>, ChangesError> {
+    async fn print_next(
+        &mut self,
+        origin: &StreamOrigin,
+        deadline: Option<Duration>,
+    ) -> Result<Option<std::io::Result<bool>>, ChangesError> {
         let cluster = self.cursor().cluster;
         Ok(match self {
             Stream::Rows(changes) => {
-                changes.next(deadline).await?.map(|window| print(cluster, &window).map(|()| window.is_current))
+                changes.next(deadline).await?.map(|window| print(cluster, origin, &window).map(|()| window.is_current))
             }
             Stream::Events(events) => {
                 let page = events.next(deadline).await?;
@@ -243,6 +253,7 @@ impl WaitReporter {
         context: &Context,
         start: StartPosition,
         selection: &Selection,
+        has_keys: bool,
     ) -> Result<ChangeCursor, Failure> {
         match start {
             StartPosition::Cursor(cursor) => loop {
@@ -259,7 +270,7 @@ impl WaitReporter {
             StartPosition::Now => loop {
                 if let Some(cut) = self.cut(context).await? {
                     match context.client.cursor_at(cut, Some(context.timeout)).await {
-                        Ok(cursor) => break Ok(cursor),
+                        Ok(cursor) => break Ok(if has_keys { cursor.advanced_to(cut) } else { cursor }),
                         Err(error) => self.check_retryable(context, error)?,
                     }
                 }
@@ -299,7 +310,7 @@ impl WaitReporter {
                 "keys_trimmed: changes of keys from this place on are no longer kept",
             )
             .hint(
-                "continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again",
+                "continue without --keys, or read them with --backup. `drachma kv watch` lists the keys, and follows them from there",
             )),
             ChangesError::Denied | ChangesError::Unreadable { .. } | ChangesError::Stream(_) => {
                 Err(Failure::failed(error))
@@ -352,12 +363,13 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
     let filter = args.with_keys(args.selection.filter(ledger)?);
     let mut opening = OpeningWindows::new(backup.origin(), &from);
     let mut windows = backup.windows(from.timestamp);
+    let mut reached = if filter.keys.is_some() { backup.cursor().advanced_to(from.timestamp) } else { backup.cursor() };
     while !output::is_closed() {
         let window = match opening.next() {
             Some(window) => Some(window),
             None => windows.next().await?,
         };
-        let Some(mut window) = window else { return Ok(print_end_cursor(backup.cursor(), format)) };
+        let Some(mut window) = window else { return Ok(print_end_cursor(reached, format)) };
         // A gap matters only if it affects the requested keys, at or after the starting position.
         let is_concerned = filter.keys.as_ref().is_some_and(|prefix| window.lost.has_prefix(prefix));
         if is_concerned && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
@@ -367,7 +379,11 @@ pub(crate) async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> 
         }
         window.rows.retain(|row| !from.has_passed(row));
         window.retain(&filter);
-        print(cluster, &window)?;
+        print(cluster, backup.origin(), &window)?;
+        // Expiries and unrecorded writes may follow the backup's last permanent row.
+        if let Some(last) = window.rows.last().filter(|row| matches!(row.what, ChangeContent::Key(_))) {
+            reached = reached.advanced_to(last.at.timestamp.next());
+        }
     }
     Ok(Exit::Done)
 }
@@ -390,8 +406,8 @@ async fn find_ledger_number(backup: &Backup, name: &LedgerName) -> Result<u32, F
     Err(Failure::failed(not_in_backup(name, others)))
 }
 
-fn print(cluster: ClusterId, window: &ChangeWindow) -> std::io::Result<()> {
-    print_lines(window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)))
+fn print(cluster: ClusterId, origin: &StreamOrigin, window: &ChangeWindow) -> std::io::Result<()> {
+    print_lines(window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, origin, rows)))
 }
 
 fn print_lines(lines: impl Iterator<Item = impl Serialize>) -> std::io::Result<()> {

@@ -277,26 +277,41 @@ impl Fetcher {
         if !cursor.needs_proof() {
             return Ok(());
         }
-        let at = cursor.timestamp;
-        let started_at = Instant::now();
-        let lost = ChangesError::Cursor(CursorError::Lost);
-        let through = ChangeCursor::through(cursor.cluster, at);
+        let cursor = cursor.claim();
+        let through = ChangeCursor::through(cursor.cluster, cursor.timestamp);
         let is_exact =
             cursor != through && self.client.grant(GROUP_TIMEOUT).await.is_ok_and(|grant| grant.sees_digests());
-        let cursor = if is_exact { cursor } else { through };
-        let filter = if is_exact { ChangeFilter::LEDGER } else { ChangeFilter::NONE };
-        let mut reading = self.search(at..Timestamp(at.0.checked_add(1).ok_or(lost.clone())?), filter);
-        reading.reader.skip(&through);
-        if is_exact {
+        let (claim, filter) = if is_exact { (cursor, ChangeFilter::LEDGER) } else { (through, ChangeFilter::NONE) };
+        // An expiry and an unrecorded write have no other row than their key's.
+        let keys = ChangeFilter { of_ledger: false, ..ChangeFilter::ALL };
+        if self.finds(claim, filter, is_exact).await? || (cursor != through && self.finds(cursor, keys, false).await?) {
+            return Ok(());
+        }
+        Err(CursorError::Lost.into())
+    }
+
+    /// Whether the rows that a filter selects at a cursor's timestamp prove it.
+    async fn finds(
+        &mut self,
+        cursor: ChangeCursor,
+        filter: ChangeFilter,
+        needs_all_rights: bool,
+    ) -> Result<bool, ChangesError> {
+        let at = cursor.timestamp;
+        let started_at = Instant::now();
+        let Some(end) = at.0.checked_add(1) else { return Ok(false) };
+        let mut reading = self.search(at..Timestamp(end), filter);
+        reading.reader.skip(&ChangeCursor::through(cursor.cluster, at));
+        if needs_all_rights {
             reading.reader.require_all_rights();
         }
         loop {
             if let Some(window) = self.read(&mut reading).await?.filter(|window| window.until > at) {
-                return if cursor.is_proved_by(&window) { Ok(()) } else { Err(lost) };
+                return Ok(cursor.is_proved_by(&window));
             }
             // The replicas have not got that far. Only the leaders can tell whether they lag.
             match self.cut(started_at).await? {
-                cut if cut <= at => return Err(lost),
+                cut if cut <= at => return Ok(false),
                 cut => reading.reader.expect(cut),
             }
         }

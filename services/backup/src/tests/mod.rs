@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use drachma_ledger::backup::BookedKeys;
 use drachma_ledger::backup::Verifier;
 use drachma_ledger::backup::chain::{
     BackupCorruption, BackupHeader, BackupPart, BackupTip, ChangeBatch, Envelope, FIRST_TIMESTAMP,
@@ -436,12 +437,17 @@ fn pair(key: &'static str, value: &'static str) -> (Key, Value) {
 }
 
 fn put(at: u64, (key, value): (Key, Value)) -> Change {
-    row(at, at.into(), ChangeContent::Key((key, Some(value))))
+    row(at, at.into(), ChangeContent::Key((key, Some(value.into()))))
 }
 
 /// The only page of one shard in a scan of the keys. A whole scan takes two, because there are two shards.
 fn page(rows: Vec<(Key, Value)>, last: u64) -> BackupPart {
+    let rows = rows.into_iter().map(|(key, value)| (key, value.into())).collect();
     BackupPart::Keys(ShardKeys { rows, next: None, last: Timestamp(last) })
+}
+
+fn values(keys: BookedKeys) -> Vec<(Key, Value)> {
+    keys.into_iter().map(|(key, entry)| (key, entry.value)).collect()
 }
 
 /// Like `changes`, but the cluster had already discarded changes of the `lost` keys.
@@ -519,7 +525,7 @@ async fn a_gap_in_some_keys_leaves_the_others_restorable_at_every_cut() {
     .await;
     let keys = async |cut| {
         let VerifiedBooks { books, lost, .. } = restored(&backup, cut, KeyChoice::WithoutLost).await.unwrap();
-        (books.keys.into_iter().collect::<Vec<_>>(), lost.map(|lost| lost.to_string()))
+        (values(books.keys), lost.map(|lost| lost.to_string()))
     };
     for (cut, value) in [(11, "1"), (13, "2"), (20, "2"), (24, "2")] {
         assert_eq!(keys(cut).await, (vec![good(value)], Some("`evil`".to_owned())), "{cut}");
@@ -559,7 +565,7 @@ async fn settings_survive_a_gap_unless_they_are_replaced_before_the_scan() {
         [(12, vec![chart(1)]), (14, vec![chart(1), zone.clone()]), (15, vec![zone.clone()]), (30, vec![chart(3), zone])]
     {
         let books = restored(&backup, cut, KeyChoice::None).await.unwrap().books;
-        assert_eq!(Vec::from_iter(books.keys), expected, "{cut}");
+        assert_eq!(values(books.keys), expected, "{cut}");
     }
 }
 
@@ -581,7 +587,7 @@ async fn a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
     let keys = async |cut, without_keys| {
         let verified = restored(&backup, cut, if without_keys { KeyChoice::None } else { KeyChoice::All }).await;
         assert!(without_keys || backup.check_keys_at(Timestamp(cut)).await.is_ok() == verified.is_ok());
-        verified.map(|verified| verified.books.keys.into_iter().collect::<Vec<_>>())
+        verified.map(|verified| values(verified.books.keys))
     };
     assert_eq!(keys(10, false).await.unwrap(), [pair("deleted in the gap", "1")]);
     for cut in 11..25 {

@@ -129,7 +129,7 @@ async fn run(context: &Context, sender: &mut Sender<'_>) -> Outcome {
     let stored = sender.file.cursor();
     let from = match stored {
         Some(cursor) => cursor,
-        None => waits.cursor(context, args.from, &args.selection).await?,
+        None => waits.cursor(context, args.from, &args.selection, false).await?,
     };
     let events = loop {
         match open(context, from, filter.clone()).await {
