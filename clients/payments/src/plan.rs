@@ -598,6 +598,7 @@ fn condition(check: &Check, ledgers: &Ledgers) -> Result<Condition, String> {
         Check::AtMost(bound) => (bound, false),
         Check::Is(is) => return Ok(Condition::Is(is.clone())),
         Check::IsNot(is) => return Ok(Condition::IsNot(is.clone())),
+        Check::Revision(required) => return Ok(Condition::Revision(required.clone())),
         Check::Committed(name) => return Ok(Condition::Committed(name.clone())),
     };
     let (ledger, scale) = ledgers.number_and_scale(ledger);

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{
-    AccountName, Add, Flags, Freeze, Key, KeyCondition, Label, LedgerName, NameError, NewAccount, Put, Scan, TxnName,
+    AccountName, Add, Flags, Freeze, Key, KeyCondition, Label, LedgerName, NameError, NewAccount, Put,
+    RevisionCondition, Scan, TxnName,
 };
 pub use drachma_protocol::model::{METADATA_ENTRIES_LIMIT, METADATA_KEY_LIMIT, METADATA_LIMIT};
 use drachma_protocol::time::{Date, DateBasis, GivenDate};
@@ -413,6 +414,8 @@ pub enum Check {
     Is(KeyCondition),
     /// The key has another value; `None`: it exists.
     IsNot(KeyCondition),
+    /// The key exists, and has this revision.
+    Revision(RevisionCondition),
     /// The transaction with this name has committed.
     Committed(TxnName),
 }

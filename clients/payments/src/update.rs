@@ -80,7 +80,7 @@ pub(crate) fn operations(payment: &Payment, steps: &[NoteStep], ledgers: &Ledger
         writes.extend(request.metadata.iter().map(|(name, text)| {
             let key = Key::of_account(ledger, account, name).expect("its length is checked");
             let value = Value::new(text.clone()).expect("its length is checked");
-            if text.is_empty() { Operation::Delete(key) } else { Operation::Put(Put { key, value }) }
+            if text.is_empty() { Operation::Delete(key) } else { Operation::Put(Put::new(key, value)) }
         }));
     }
     if payment.is_forced() {

@@ -6,8 +6,8 @@ use std::fmt;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::message::cut;
 use drachma_protocol::model::{
-    self, Flags, Freeze, LedgerDefinition, LedgerName, Outcome, PendingState, ScanRows, TxnName, UpdateRecord,
-    UserName, Value,
+    self, Flags, Freeze, KeyEntry, LedgerDefinition, LedgerName, Outcome, PendingState, ScanRows, TxnName,
+    UpdateRecord, UserName,
 };
 use drachma_protocol::time::{Date, DateBasis};
 
@@ -481,8 +481,8 @@ impl TrialBalance {
 pub enum ReadValue {
     /// An account; `None` if the ledger has no such account.
     Account(Option<Box<Account>>),
-    /// A key's value; `None` if it does not exist.
-    Value(Option<Value>),
+    /// A key's value, revision and expiry; `None` if it does not exist.
+    Value(Option<KeyEntry>),
     /// A range of keys.
     Rows(ScanRows),
 }

@@ -21,7 +21,7 @@ use drachma_protocol::delay::Pace;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::{Transaction, TransferResult};
+use drachma_protocol::model::{Outcome, Reason, Transaction, TransferResult};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::Encode;
 use tokio::runtime::Handle;
@@ -177,6 +177,11 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
 
     fn accounts(&self) -> impl Iterator<Item = AccountId>;
 
+    /// See [`Transaction::is_unrecorded`].
+    fn is_unrecorded(&self) -> bool {
+        false
+    }
+
     fn batcher(inner: &Inner) -> &Batcher<Self>;
 
     /// One result for each of `count` requests; `None` if the response does not match.
@@ -211,7 +216,8 @@ struct QueuedRequest<T: Batchable> {
 struct BatchedAnswer<A> {
     /// `None` if there is no outcome yet.
     answer: Option<A>,
-    /// With a denial: the command's other attempts. The denial is only final if these have no effect.
+    /// With a denial, or the failed condition of an unrecorded transaction: the command's other attempts. The answer is
+    /// only final if these have no effect.
     other_attempts: Option<Arc<OtherAttempts>>,
     sent: PriorAttempts,
 }
@@ -229,7 +235,7 @@ pub(crate) struct PriorAttempts {
 /// The attempts of a command that has ended.
 struct Attempts {
     count: u32,
-    /// Only the callers that are denied wait for these.
+    /// Most callers do not wait for these: see [`BatchedAnswer::other_attempts`].
     other_attempts: Arc<OtherAttempts>,
     /// Whether all attempts were refused, except for the one that got results.
     are_others_refused: bool,
@@ -237,13 +243,14 @@ struct Attempts {
 
 impl Attempts {
     /// The reply for a request with this result. It has an answer if that is an outcome or a denial.
-    fn reply<T: Batchable>(&self, done: TransactionDone) -> BatchedAnswer<T::Answer> {
+    fn reply<T: Batchable>(&self, done: TransactionDone, is_unrecorded: bool) -> BatchedAnswer<T::Answer> {
         let is_in_doubt = done.result != TransferResult::Moved || !self.are_others_refused;
         let waited_for = done.waited_for;
         let is_denied = done.result == TransferResult::Denied;
+        let may_be_repeat = is_unrecorded && done.result == TransferResult::Done(Outcome::Rejected(Reason::Condition));
         let answer =
             if is_denied { Some(T::without_outcome(Status::Denied, self.count)) } else { T::answer(done, self.count) };
-        let other_attempts = is_denied.then(|| Arc::clone(&self.other_attempts));
+        let other_attempts = (is_denied || may_be_repeat).then(|| Arc::clone(&self.other_attempts));
         BatchedAnswer { answer, other_attempts, sent: PriorAttempts { attempts: self.count, is_in_doubt, waited_for } }
     }
 
@@ -395,18 +402,20 @@ impl<T: Batchable> SendPermit<T> {
         // Reply at once, except to callers whose results follow later, and to those that need a newer map before they
         // can retry.
         let has_moved = results.iter().any(|done| done.result == TransferResult::Moved);
-        let replies = results.into_iter().map(|done| attempts.reply::<T>(done));
-        let replies = replies.chain(std::iter::repeat_with(|| attempts.unknown()));
+        let mut results = results.into_iter();
         let mut late_callers = BTreeMap::new();
         let mut moved = Vec::new();
-        for ((index, QueuedRequest { caller, .. }), reply) in (0..).zip(waiting).zip(replies) {
+        for (index, request) in (0..).zip(waiting) {
+            let is_unrecorded = request.item.is_unrecorded();
+            let reply =
+                results.next().map_or_else(|| attempts.unknown(), |done| attempts.reply::<T>(done, is_unrecorded));
             if late.contains(&index) {
-                late_callers.insert(index, caller);
+                late_callers.insert(index, request);
             } else if has_moved && reply.answer.is_none() {
-                moved.push((caller, reply));
+                moved.push((request.caller, reply));
             } else {
                 // Sending only fails if the caller has stopped waiting.
-                let _ = caller.send(reply);
+                let _ = request.caller.send(reply);
             }
         }
         if let Some(results) = retries.take_late() {
@@ -424,15 +433,15 @@ impl<T: Batchable> SendPermit<T> {
 /// Passes late results to the callers. Those that get none have to continue separately.
 async fn forward_late_results<T: Batchable>(
     mut results: LateResults,
-    mut callers: BTreeMap<u32, oneshot::Sender<BatchedAnswer<T::Answer>>>,
+    mut callers: BTreeMap<u32, QueuedRequest<T>>,
     attempts: Attempts,
 ) {
     while let Some(TransactionItem { index, done }) = results.next().await {
-        if let Some(caller) = callers.remove(&index) {
-            let _ = caller.send(attempts.reply::<T>(done));
+        if let Some(QueuedRequest { item, caller, .. }) = callers.remove(&index) {
+            let _ = caller.send(attempts.reply::<T>(done, item.is_unrecorded()));
         }
     }
-    for caller in callers.into_values() {
+    for QueuedRequest { caller, .. } in callers.into_values() {
         let _ = caller.send(attempts.unknown());
     }
 }
@@ -484,9 +493,9 @@ pub(crate) async fn execute_batched<T: Batchable>(
         None => {}
     }
     match within(deadline, reply).await {
-        Some(Ok(BatchedAnswer { answer: Some(denial), other_attempts: Some(other_attempts), sent })) => {
+        Some(Ok(BatchedAnswer { answer: Some(refusal), other_attempts: Some(other_attempts), sent })) => {
             let is_final = Box::pin(within(deadline, other_attempts.have_no_effect())).await == Some(true);
-            (is_final.then_some(denial), sent)
+            (is_final.then_some(refusal), sent)
         }
         Some(Ok(BatchedAnswer { answer, sent, .. })) => (answer, sent),
         // The task that executed its command has ended.

@@ -69,6 +69,19 @@ impl Client {
         .await
     }
 
+    /// A [cut](Client::cut) that every group has passed, so that a later read has all changes below it. A list of keys
+    /// that begins after this call, and the change stream from this cut on, together miss no change.
+    ///
+    /// # Errors
+    /// As [`Client::trial_balance`].
+    pub async fn passed_cut(&self, deadline: Option<Duration>) -> Result<Timestamp, Status> {
+        let question = |timestamp, _| CutRequest::Reach(Moment { timestamp, ..Moment::default() });
+        let accept = |answer| matches!(answer, CutAnswer::Now(_)).then_some(());
+        let inner = &*self.inner;
+        let until = self.until(deadline);
+        Ok(between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?.0)
+    }
+
     /// Whether an account will never get another posting or hold that is dated before `until`: that date has passed in
     /// its group, and no earlier transaction is in doubt there. A statement that is read after a `true` is final.
     ///

@@ -2,7 +2,7 @@
 //!
 //! **Start with [`books`]**: names for payments, accounts and ledgers, decimal amounts, holds, refunds and statements.
 //! The rest of this page describes the raw calls below it, which are faster. They take numbers, and an id is only
-//! unique per debit account.
+//! unique per debit account. For keys, watches and locks, see [`keys`].
 //!
 //! ```no_run
 //! use drachma_client::{AccountId, Client, NewAccount, Status, Transfer, new_id};
@@ -113,6 +113,7 @@ mod hedge;
 mod history;
 mod id;
 mod identity;
+pub mod keys;
 mod link;
 mod local_reads;
 mod maps;
@@ -182,6 +183,7 @@ pub use drachma_protocol::model::{
     Change, ChangeContent, ChangeFilter, OutcomeChange, Posting, PostingKind, Transition,
 };
 pub use drachma_protocol::model::{Grouping, LineKey, LineSums, Turnover};
+pub use drachma_protocol::model::{KeyEntry, KeyList, Revision, RevisionCondition};
 pub use drachma_protocol::stream::report::{ReportError, ReportSums, SortedAccounts, SortedRequest, SumsRequest};
 pub use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, StreamError};
 pub use drachma_protocol::time::{Date, DateBasis, LogTime, Span, Timestamp};
@@ -346,6 +348,8 @@ pub struct TransactionAnswer {
     pub replies: Option<Vec<Reply>>,
     /// For a named transaction with an outcome: the decision, the same in every repeat. `None` after an `id_conflict`.
     pub decision: Option<drachma_protocol::model::Decision>,
+    /// For a commit that writes keys: the revision that it gave them, the same in every repeat.
+    pub revision: Option<Revision>,
     /// Without an outcome: the account or key for which an attempt has waited until its deadline, as an index into the
     /// transaction's [subjects](Transaction::subjects).
     pub waited_for: Option<u32>,
@@ -533,6 +537,9 @@ impl Client {
     /// `NoSuchAccount` if the first account is outside all ranges, and with `ZeroId` if the id is 0. Transfers inside
     /// the transaction may have the id 0, and then get derived ones. [`Transaction::validation_error`] returns what
     /// else makes a transaction invalid, such as a duplicate id; an invalid transaction ends as `Unknown`.
+    ///
+    /// An [unrecorded](Transaction::is_unrecorded) transaction is only rejected with `Condition` if none of its attempts
+    /// can have committed. Otherwise it ends as `Unknown`, and its key tells what has happened.
     pub async fn transact(&self, transaction: &Transaction, deadline: Option<Duration>) -> TransactionAnswer {
         self.execute_transaction(transaction, self.until(deadline)).await
     }
@@ -578,6 +585,16 @@ impl Client {
     /// of an account that does not store them; [`Client::BAD_CURSOR`].
     pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<ListPage, Status> {
         transaction::list(&self.inner, group, list, self.until(deadline)).await
+    }
+
+    /// Reads a page of the keys in a range, in order. Each group is read linearizably, but only a page that is [within a
+    /// part](KeyList::within_part) is one snapshot. A page may be short or empty: continue from its `next` until that is
+    /// `None`.
+    ///
+    /// # Errors
+    /// `Denied`, if the range is within a part that the user may not read; `Unavailable` or `Unknown`.
+    pub async fn list_keys(&self, list: &KeyList, deadline: Option<Duration>) -> Result<ScanRows, Status> {
+        transaction::list_keys(&self.inner, list, self.until(deadline)).await
     }
 
     /// The error of [`Client::list`] for a cursor that no node has issued for this kind of list.

@@ -188,7 +188,8 @@ impl Session {
         Ok(WithLevel { answer: Answer { status, replayed, attempts }, level_met })
     }
 
-    /// As [`Client::transact`], with a consistency level.
+    /// As [`Client::transact`], with a consistency level. An [unrecorded](Transaction::is_unrecorded) transaction waits
+    /// for its outcome even at the level `any`.
     ///
     /// # Errors
     /// If the level is impossible for this transaction.
@@ -223,7 +224,9 @@ impl Session {
         let body = Bytes::from(to_vec(transaction));
         let write = SingleGroupWrite { kind: CommandKind::Transaction, body };
         let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
-        let ended = if fits { self.write(&subjects, &write, level, until).await? } else { None };
+        // Only the ordinary path can tell the failed condition of an unrecorded transaction from a repeat of its commit.
+        let is_direct = fits && !transaction.is_unrecorded;
+        let ended = if is_direct { self.write(&subjects, &write, level, until).await? } else { None };
         let Some(WithLevel { answer: done, level_met }) = ended else {
             let answer = self.client.transact_until(transaction, until).await;
             let level_met = self.observe_after_write(answer.status, &subjects, level, until).await;
@@ -298,7 +301,7 @@ impl Session {
         loop {
             match retries.next_response(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
-                    let TransactionDone { result, replayed, replies, decision, waited_for } = match done.result {
+                    let written = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
                             return Some(WithLevel {
                                 answer: TransactionAnswer::without_outcome(Status::Accepted),
@@ -312,24 +315,17 @@ impl Session {
                         },
                         WriteResult::Accepted(_) => TransferResult::Unknown.into(),
                     };
-                    match result {
+                    match written.result {
                         TransferResult::Done(outcome) => {
                             self.record_position(group, done.slot, shards.iter().copied());
-                            let answer = TransactionAnswer {
-                                status: outcome.into(),
-                                replayed,
-                                replies,
-                                decision,
-                                waited_for: None,
-                                attempts: 0,
-                            };
+                            let answer = TransactionAnswer::of(outcome, written);
                             return Some(WithLevel { answer, level_met: done.level_met || level != Level::All });
                         }
                         TransferResult::Moved => return None,
                         TransferResult::Denied => return Some(failed(Status::Denied)),
                         TransferResult::Retry => {
                             unavailable = false;
-                            awaited = waited_for.or(awaited);
+                            awaited = written.waited_for.or(awaited);
                             retries.retry_after_handover();
                         }
                         result => {

@@ -19,8 +19,8 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    List, ListPage, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT, Subject,
-    Transaction, TransferResult,
+    KeyList, KeyPage, List, ListPage, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, SMALL_TRANSACTIONS_LIMIT,
+    ScanRows, Subject, Transaction, TransferResult,
 };
 use drachma_protocol::wire::codec::{Encode, Nothing, to_vec_with_capacity};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
@@ -48,6 +48,7 @@ const OPTIMISTIC_READ_ATTEMPTS: u32 = 3;
 pub(crate) struct SmallTransaction {
     encoded: Bytes,
     accounts: Vec<AccountId>,
+    is_unrecorded: bool,
 }
 
 /// Maximum encoded size of a transaction that is combined with others. Such a transaction cannot exceed the limit of
@@ -72,6 +73,10 @@ impl Batchable for SmallTransaction {
 
     fn accounts(&self) -> impl Iterator<Item = AccountId> {
         self.accounts.iter().copied()
+    }
+
+    fn is_unrecorded(&self) -> bool {
+        self.is_unrecorded
     }
 
     fn batcher(inner: &Inner) -> &Batcher<SmallTransaction> {
@@ -118,7 +123,7 @@ pub(crate) async fn transact(
         && let Some((groups, RoutingContext { routed_at, accounts })) = groups_for_batching(inner, transaction)
     {
         let lane = Lane::of_transaction(groups, transaction);
-        let small = SmallTransaction { encoded: body.clone(), accounts };
+        let small = SmallTransaction { encoded: body.clone(), accounts, is_unrecorded: transaction.is_unrecorded };
         match execute_batched(inner, lane, groups, routed_at, small, deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| default_replies(transaction, done.status));
@@ -183,9 +188,14 @@ async fn execute_unbatched(
             continue;
         };
 
-        // A denial is only reported if no other attempt can have committed while the user still had the right.
+        // A denial is only reported if no other attempt can have committed while the user still had the right. The same
+        // goes for the failed condition of an unrecorded transaction, which may be due to its own commit.
         let copies = retries.take_other_attempts();
-        let claims_no_effect = ended.status == Status::Denied && needs_final_denial(transaction);
+        let claims_no_effect = match ended.status {
+            Status::Denied => needs_final_denial(transaction),
+            Status::Rejected(Reason::Condition) => transaction.is_unrecorded,
+            _ => false,
+        };
         if claims_no_effect && !(had_no_effect && copies.have_no_effect().await) {
             return TransactionAnswer { attempts, ..TransactionAnswer::without_outcome(Status::Unknown) };
         }
@@ -256,13 +266,27 @@ async fn send_until_final(
 }
 
 impl TransactionAnswer {
-    fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
-        let TransactionDone { replayed, replies, decision, .. } = done;
-        TransactionAnswer { status: outcome.into(), replayed, replies, decision, waited_for: None, attempts: 0 }
+    pub(crate) fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
+        let TransactionDone { replayed, replies, decision, revision, .. } = done;
+        TransactionAnswer {
+            replayed,
+            replies,
+            decision,
+            revision,
+            ..TransactionAnswer::without_outcome(outcome.into())
+        }
     }
 
     pub(crate) fn without_outcome(status: Status) -> TransactionAnswer {
-        TransactionAnswer { status, replayed: false, replies: None, decision: None, waited_for: None, attempts: 0 }
+        TransactionAnswer {
+            status,
+            replayed: false,
+            replies: None,
+            decision: None,
+            revision: None,
+            waited_for: None,
+            attempts: 0,
+        }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {
@@ -432,7 +456,35 @@ fn page_of(found: VersionedReply) -> Result<ListPage, Status> {
     }
 }
 
-/// Reads the history of one group, and repeats that while some of the data is in doubt. The group may defer any of the
+/// Reads a page of keys: from one group if the range is within a part, otherwise from all groups that have shards.
+pub(crate) async fn list_keys(inner: &Inner, list: &KeyList, deadline: Option<Instant>) -> Result<ScanRows, Status> {
+    let reads = [Operation::Keys(list.clone())];
+    let mut rerouter = Rerouter::new();
+    loop {
+        let route = route(inner, subjects_of(&reads));
+        let groups: BTreeSet<GroupId> = match list.within_part() {
+            Some(key) => route.owner(Subject::Key(key)).into_iter().collect(),
+            None => route.shards().owners.iter().copied().collect(),
+        };
+        let read_page =
+            async |group| match read_when_settled(inner, group, &route.routed, &reads, deadline).await?.pop() {
+                Some(VersionedReply { reply: Reply::Keys(page), .. }) => Ok(page),
+                _ => Err(GroupError::Failed(Status::Unknown)),
+            };
+        let pages = join_all(groups.into_iter().map(read_page)).await.into_iter().collect();
+        let error = match pages {
+            Ok(pages) => match KeyPage::merge(list, pages, &route.shards().layout) {
+                Some(page) => return Ok(page),
+                // A shard is between two groups, or in a group that this client does not know yet.
+                None => GroupError::Moved(None),
+            },
+            Err(error) => error,
+        };
+        rerouter.on_error(inner, &route.routed, error, deadline).await?;
+    }
+}
+
+/// Reads the history or a list of one group, and repeats that while some of the data is in doubt. The group may defer any of the
 /// reads with `Reply::Later`, except for the first.
 pub(crate) async fn read_when_settled(
     inner: &Inner,

@@ -148,7 +148,7 @@ impl Books {
         let pairs = found
             .rows
             .iter()
-            .map(|(key, value)| (text(key.as_bytes().get(start..).unwrap_or_default()), text(value.as_bytes())));
+            .map(|(key, entry)| (text(key.as_bytes().get(start..).unwrap_or_default()), text(entry.value.as_bytes())));
         Ok(Metadata { pairs: pairs.collect(), is_truncated: found.next.is_some() })
     }
 
@@ -237,7 +237,7 @@ impl Books {
         };
         let replies = self.snapshot(&operations, until).await?;
         let found = replies.into_iter().map(|reply| match reply {
-            Reply::Value(value) => ReadValue::Value(value),
+            Reply::Value(entry) => ReadValue::Value(entry),
             Reply::Rows(rows) => ReadValue::Rows(rows),
             Reply::Account(raw) => account(Some(raw)),
             _ => account(None),

@@ -127,9 +127,9 @@ impl Books {
         }
         let read = [Operation::Get(LedgerSetting::TimeZone.key(ledger.number))];
         let replies = Box::pin(self.client.query(&read, until.left())).await?;
-        let [Reply::Value(value)] = &replies[..] else { return Err(Status::Unknown.into()) };
-        let Some(value) = value else { return Ok(None) };
-        let zone = String::from_utf8_lossy(value.as_bytes()).into_owned();
+        let [Reply::Value(entry)] = &replies[..] else { return Err(Status::Unknown.into()) };
+        let Some(entry) = entry else { return Ok(None) };
+        let zone = String::from_utf8_lossy(entry.value.as_bytes()).into_owned();
         let mut cache = cache();
         if cache.len() >= CACHE_CAPACITY {
             cache.clear();

@@ -77,8 +77,9 @@ impl Books {
         let until = self.until(deadline);
         let key = ClosingRequest::key(self.resolve(ledger, until).await?.number);
         let replies = self.client.query(&[Operation::Get(key.clone())], until.left()).await?;
-        let [Reply::Value(value)] = &replies[..] else { return Err(Status::Unknown.into()) };
-        Ok(value.as_ref().and_then(|value| ClosingRequest::from_entry(&key, value)).map(|request| request.fence.before))
+        let [Reply::Value(entry)] = &replies[..] else { return Err(Status::Unknown.into()) };
+        let request = entry.as_ref().and_then(|entry| ClosingRequest::from_entry(&key, &entry.value));
+        Ok(request.map(|request| request.fence.before))
     }
 
     /// The date before which a ledger's periods are closed, if any are.
@@ -128,7 +129,10 @@ impl Books {
             PeriodQuestion::Keys(keys) => {
                 let reads: Vec<_> = keys.into_iter().map(Operation::Get).collect();
                 let replies = client.query(&reads, until.left()).await?;
-                let value = |reply| if let Reply::Value(value) = reply { Ok(value) } else { Err(Status::Unknown) };
+                let value = |reply| match reply {
+                    Reply::Value(entry) => Ok(entry.map(|entry| entry.value)),
+                    _ => Err(Status::Unknown),
+                };
                 PeriodAnswer::Keys(replies.into_iter().map(value).collect::<Result<_, _>>()?)
             }
             PeriodQuestion::Pause if until.has_passed() => return Err(Status::Unknown.into()),

@@ -78,7 +78,7 @@ impl Books {
 
     pub(super) async fn scan_rows(&self, scan: Scan, deadline: Option<Duration>) -> Result<Vec<(Key, Value)>, Error> {
         match self.client.query(&[Operation::Scan(scan)], deadline).await?.pop() {
-            Some(Reply::Rows(found)) => Ok(found.rows),
+            Some(Reply::Rows(found)) => Ok(found.rows.into_iter().map(|(key, entry)| (key, entry.value)).collect()),
             _ => Err(Status::Unknown.into()),
         }
     }
@@ -91,7 +91,7 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let replies = self.client.query(&[Operation::Get(Chart::key(ledger.number))], until.left()).await?;
-        let [Reply::Value(value)] = &replies[..] else { return Err(Status::Unknown.into()) };
-        stored_chart(value.as_ref())
+        let [Reply::Value(entry)] = &replies[..] else { return Err(Status::Unknown.into()) };
+        stored_chart(entry.as_ref().map(|entry| &entry.value))
     }
 }

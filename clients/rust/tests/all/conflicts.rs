@@ -27,8 +27,14 @@ fn reply_with_conflict(received: ReceivedRequest) -> Reply {
         let items = (0..received.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
     };
-    let transaction =
-        TransactionDone { result: CONFLICT, replayed: false, replies: None, decision: None, waited_for: None };
+    let transaction = TransactionDone {
+        result: CONFLICT,
+        replayed: false,
+        replies: None,
+        decision: None,
+        waited_for: None,
+        revision: None,
+    };
     Reply::Answer(match &received.request.call {
         Call::Lookup(call) => {
             let outcome = match call.txn.id.0 {
@@ -96,7 +102,7 @@ async fn a_chain_reports_the_conflict_on_the_member_that_reuses_an_id() {
 async fn a_transaction_that_reuses_a_transfer_id_returns_a_conflict() {
     let fake = FakeCluster::start(&[&[1], &[2]], &[], reply_with_conflict).await;
     let client = fake.client().await;
-    let put = Put { key: Key::new("a").unwrap(), value: Value::new("1").unwrap() };
+    let put = Put::new(Key::new("a").unwrap(), Value::new("1").unwrap());
     let operations = vec![Operation::Read(AccountId(1)), Operation::Transfer(transfer(1, 1, 2)), Operation::Put(put)];
     let transaction = Transaction::new(TransferId(50), Vec::new(), operations);
     let done = client.transact(&transaction, None).await;

@@ -21,7 +21,7 @@ fn read(account: u128) -> Vec<Operation> {
 }
 
 fn number(value: i64) -> Yielded {
-    Yielded::Value(Some(Value::from(value)))
+    Yielded::Value(Some(Value::from(value).into()))
 }
 
 fn replica_reply(call: &ReplicaReadCall, slot: u64, value: i64, age: Option<u64>) -> Reply {
@@ -254,6 +254,7 @@ async fn a_chain_does_not_wait_for_the_rest_of_its_batch() {
                 replies: Some(Vec::new()),
                 decision: None,
                 waited_for: None,
+                revision: None,
             })
         }
         _ => Reply::Silence,

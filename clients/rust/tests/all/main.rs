@@ -10,6 +10,7 @@ mod conflicts;
 mod fake;
 mod growth;
 mod hanging;
+mod keys;
 mod levels;
 mod local_reads;
 mod moves;

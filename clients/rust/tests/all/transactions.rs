@@ -28,7 +28,7 @@ fn key(group: u16, number: usize) -> Key {
 }
 
 fn put(key: Key) -> Operation {
-    Operation::Put(Put { key, value: Value::new("v").unwrap() })
+    Operation::Put(Put::new(key, Value::new("v").unwrap()))
 }
 
 fn transaction_of(operations: Vec<Operation>) -> Transaction {
@@ -38,7 +38,14 @@ fn transaction_of(operations: Vec<Operation>) -> Transaction {
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn transaction_reply(received: &ReceivedRequest, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
-    received.reply_to_all(&TransactionDone { result, replayed: false, replies, decision: None, waited_for: None })
+    received.reply_to_all(&TransactionDone {
+        result,
+        replayed: false,
+        replies,
+        decision: None,
+        waited_for: None,
+        revision: None,
+    })
 }
 
 fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
@@ -51,7 +58,7 @@ fn query(received: &ReceivedRequest) -> Option<&QueryCall> {
 /// Answers every read with `version`, both as its version and as its value.
 fn query_reply(query: &QueryCall, version: u64) -> Reply {
     let one = |_: &Operation| VersionedReply {
-        reply: Yielded::Value(Some(Value::from(version as i64))),
+        reply: Yielded::Value(Some(Value::from(version as i64).into())),
         version: Slot(version),
     };
     let found = Some(query.operations.iter().map(one).collect());
@@ -91,7 +98,7 @@ async fn a_transaction_goes_to_the_group_of_its_first_account_or_key() {
     let outside = client.transact(&transaction_of(vec![Operation::Read(AccountId(999)), put(key(1, 0))]), None).await;
     assert_eq!((outside.status, outside.attempts), (Status::Rejected(Reason::NoSuchAccount), 0));
     let large = Value::new(vec![0; VALUE_LIMIT]).unwrap();
-    let puts = (0..17).map(|_| Operation::Put(Put { key: key(1, 0), value: large.clone() })).collect();
+    let puts = (0..17).map(|_| Operation::Put(Put::new(key(1, 0), large.clone()))).collect();
     let too_large = client.transact(&transaction_of(puts), None).await;
     assert_eq!((too_large.status, too_large.attempts), (Status::Rejected(Reason::TooLarge), 0));
     assert!(seen.lock().unwrap().is_empty(), "nobody was asked");
@@ -154,7 +161,14 @@ async fn concurrent_transactions_are_batched_and_each_caller_gets_its_own_reply(
             let replies = Some(vec![Yielded::Number(number(transaction))]);
             TransactionItem {
                 index,
-                done: TransactionDone { result: COMMITTED, replayed: false, replies, decision: None, waited_for: None },
+                done: TransactionDone {
+                    result: COMMITTED,
+                    replayed: false,
+                    replies,
+                    decision: None,
+                    waited_for: None,
+                    revision: None,
+                },
             }
         };
         let items = (0..).zip(&received.transactions()).map(item).collect();
@@ -297,7 +311,7 @@ async fn one_group_is_read_once_and_confirmed() {
     .await;
     let client = fake.client().await;
     let gets = [key(1, 0), key(1, 1)].map(Operation::Get);
-    let value = Yielded::Value(Some(Value::from(5)));
+    let value = Yielded::Value(Some(Value::from(5).into()));
     assert_eq!(client.query(&gets, None).await, Ok(vec![value.clone(), value]));
     assert_eq!(reads.load(Ordering::SeqCst), 1);
     let nowhere = client.query(&[Operation::Read(AccountId(999))], None).await;
@@ -321,7 +335,7 @@ async fn several_groups_are_read_until_nothing_has_changed_between_two_reads() {
     })
     .await;
     let gets = [key(2, 0), key(1, 0)].map(Operation::Get);
-    let value = |number: i64| Yielded::Value(Some(Value::from(number)));
+    let value = |number: i64| Yielded::Value(Some(Value::from(number).into()));
     assert_eq!(fake.client().await.query(&gets, None).await, Ok(vec![value(2), value(1)]));
     let confirmed: Vec<bool> = seen.lock().unwrap().iter().map(|received| query(received).unwrap().confirmed).collect();
     assert_eq!(confirmed, [false, false, true, true, true, true], "each pair began after the last one had ended");
@@ -341,13 +355,13 @@ async fn data_that_is_in_doubt_or_keeps_changing_is_read_under_locks() {
                 transaction_reply(
                     &received,
                     COMMITTED,
-                    Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))]),
+                    Some(vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9).into()))]),
                 )
             }
         })
         .await;
         let gets = [key(1, 0), key(2, 0)].map(Operation::Get);
-        let expected = vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9)))];
+        let expected = vec![Yielded::Value(None), Yielded::Value(Some(Value::from(9).into()))];
         assert_eq!(fake.client().await.query(&gets, None).await, Ok(expected), "in doubt: {in_doubt}");
     }
 }
