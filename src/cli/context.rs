@@ -36,13 +36,16 @@ pub struct Context {
     pub timeout: Duration,
     /// The consistency level of commands that do not set one.
     pub default_consistency: LevelArgs,
+    /// The command is a line of a shell, which owns standard input.
+    pub is_in_shell: bool,
 }
 
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
         let books = Books::new(client.clone());
-        Context { client, books, settings, verified: true, format, timeout, default_consistency: LevelArgs::default() }
+        let default_consistency = LevelArgs::default();
+        Context { client, books, settings, verified: true, format, timeout, default_consistency, is_in_shell: false }
     }
 
     /// Connects as specified by the global options.

@@ -87,6 +87,15 @@ impl<'a> RequestSender<'a> {
         Ok(RequestSender { context, level, session, file })
     }
 
+    pub(crate) fn level(&self) -> Level {
+        self.level
+    }
+
+    /// Whether there is a session file, or a level other than linearizable.
+    pub(crate) fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
     pub(crate) async fn transfer(&self, transfer: Transfer) -> Result<WithLevel<Answer>, Failure> {
         let client = &self.context.client;
         let timeout = Some(self.context.timeout);

@@ -272,12 +272,21 @@ pub fn json_line(value: &impl Serialize) -> io::Result<()> {
 /// # Errors
 /// See [`print()`].
 pub fn value(bytes: &[u8]) -> io::Result<()> {
+    value_and_end(bytes, b"\n")
+}
+
+/// Like [`value`], but adds the line break only on a terminal.
+pub(crate) fn exact_value(bytes: &[u8]) -> io::Result<()> {
+    value_and_end(bytes, b"")
+}
+
+fn value_and_end(bytes: &[u8], end: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     if out.is_terminal() {
         let lines: Vec<String> = bytes.split(|byte| *byte == b'\n').map(printable_bytes).collect();
         return ignore_broken_pipe(writeln!(out, "{}", lines.join("\n")));
     }
-    ignore_broken_pipe(out.write_all(bytes).and_then(|()| out.write_all(b"\n")))
+    ignore_broken_pipe(out.write_all(bytes).and_then(|()| out.write_all(end)).and_then(|()| out.flush()))
 }
 
 /// Prints a remark for the user to standard error. Write errors are ignored.

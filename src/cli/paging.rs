@@ -78,7 +78,7 @@ pub(crate) fn cursor<C: FromStr>(from: &Option<String>) -> Result<Option<C>, Fai
     from.as_deref().map(|from| from.parse().map_err(|_| invalid_cursor())).transpose()
 }
 
-fn invalid_cursor() -> Failure {
+pub(crate) fn invalid_cursor() -> Failure {
     Failure::usage("--from is not a cursor of this list")
         .hint("pass the cursor that was printed with the previous page, and keep the other options")
 }

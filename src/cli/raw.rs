@@ -3,7 +3,7 @@
 use drachma_client::{Answer, Status, TransactionAnswer, WithLevel};
 use drachma_formats::json::{self, Conflict, Optional};
 use drachma_protocol::ids::{TransferId, TxnId};
-use drachma_protocol::model::{OPERATIONS_LIMIT, Outcome as Settled, Reply, Subject, Transaction};
+use drachma_protocol::model::{OPERATIONS_LIMIT, Outcome as Settled, Subject, Transaction};
 
 use super::exit::{Exit, Failure, Outcome};
 use super::level::RequestSender;
@@ -24,7 +24,7 @@ pub(crate) async fn report_transfer(
         context.format,
         [json::Outcome { blame, ..row(id, &done.answer, requests.level_met(done.level_met)) }],
     )?;
-    explain_conflict(id, done.answer.status);
+    explain_conflict(id, done.answer.status, "transfer", "payment");
     if exit == Exit::Unavailable {
         output::remark(advice::no_answer(None));
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
@@ -47,16 +47,18 @@ pub(crate) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) ->
     json::Outcome { level_met, ..row }
 }
 
-/// Explains an id conflict on standard error, and what to do.
-pub(crate) fn explain_conflict(id: TransferId, status: Status) {
+/// Explains an id conflict on standard error, and what to do. `kind` names the request, and `purpose` what it is for.
+fn explain_conflict(id: TransferId, status: Status, kind: &str, purpose: &str) {
     let Status::IdConflict(other) = status else { return };
     let other_outcome = match other {
         Some(Settled::Committed) => "it was committed".to_owned(),
         Some(Settled::Rejected(reason)) => format!("it was rejected: {reason}"),
         None => "its outcome is not known yet; `drachma txn show --id` shows it".to_owned(),
     };
-    output::remark(format!("id {id} belongs to another transfer; {other_outcome}. This one did not take effect."));
-    output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
+    output::remark(format!("id {id} belongs to another {kind}; {other_outcome}. This one did not take effect."));
+    output::remark(format!(
+        "if it is a new {purpose}, give it a new id; if it is the same one, send it with the same content"
+    ));
 }
 
 pub(crate) fn id_or_new(given: Option<TransferId>) -> TransferId {
@@ -85,32 +87,44 @@ pub(crate) async fn execute(
     Ok(done)
 }
 
-/// Prints the outcome of a transaction, and the reply of its only operation if given; returns the exit status.
-pub(crate) async fn report_transaction(
-    context: &Context,
+/// The row for the outcome of a transaction.
+pub(crate) async fn transaction_row(
     requests: &RequestSender<'_>,
     transaction: &Transaction,
     response: &WithLevel<TransactionAnswer>,
-    reply: Option<&Reply>,
+) -> json::Outcome {
+    let context = requests.context;
+    let TransactionAnswer { status, replayed, attempts, revision, .. } = response.answer;
+    let row = row(transaction.id, &Answer { status, replayed, attempts }, requests.level_met(response.level_met));
+    let blame = blame(context, transaction.txn(&context.client.map().map), status).await;
+    json::Outcome { blame, revision: Optional(revision), ..row }
+}
+
+/// Prints the row of a transaction, and how to get a final answer if its outcome is unknown. Returns the exit status.
+pub(crate) fn report_transaction(
+    requests: &RequestSender<'_>,
+    transaction: &Transaction,
+    response: &WithLevel<TransactionAnswer>,
+    row: json::Outcome,
 ) -> Result<Exit, Failure> {
+    let context = requests.context;
     let done = &response.answer;
     let id = transaction.id;
     let exit = exit(done.status);
-    let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    let mut row = row(id, &answer, requests.level_met(response.level_met));
-    if matches!(done.status, Status::Rejected(_)) {
-        row.blame = blame(context, transaction.txn(&context.client.map().map), done.status).await;
-    }
-    if let Some(reply) = reply {
-        row.add_reply(reply);
-    }
     output::print_outcome(context.format, [row])?;
-    explain_conflict(id, done.status);
+    explain_conflict(id, done.status, "transaction", "write");
     if exit == Exit::Unavailable {
         let awaited = done.waited_for.and_then(|index| transaction.subjects().nth(index as usize));
         output::remark(advice::no_answer(awaited.map(|subject| subject.to_string()).as_deref()));
-        output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
-        output::remark(format!("  drachma txn cancel --id {id} {}", subject_option(context, transaction)));
+        if transaction.is_unrecorded {
+            output::remark(
+                "Outcome unknown. `drachma kv get` with `--output json` shows the key's value and revision. Repeating \
+                 the command is safe, but its condition fails if this write has committed.",
+            );
+        } else {
+            output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
+            output::remark(format!("  drachma txn cancel --id {id} {}", subject_option(context, transaction)));
+        }
     }
     if exit == Exit::Done && done.status == Status::Accepted {
         output::remark("Accepted, not final yet. To see the outcome:");
@@ -120,7 +134,7 @@ pub(crate) async fn report_transaction(
 }
 
 /// The account or key that the id of a transaction belongs to, as an option for `txn show` and `txn cancel`.
-pub(crate) fn subject_option(context: &Context, transaction: &Transaction) -> String {
+fn subject_option(context: &Context, transaction: &Transaction) -> String {
     let key = match transaction.subjects().next() {
         Some(Subject::Key(key)) => text::word(key.as_bytes()),
         _ => None,

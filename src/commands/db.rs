@@ -8,7 +8,7 @@ use drachma_admin::replicas::Absence;
 use drachma_formats::json::ByteString;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{Balance, Key, Value};
+use drachma_protocol::model::{Balance, Key, KeyEntry};
 use serde::Serialize;
 
 use crate::cli::exit::{Exit, Failure, Outcome};
@@ -143,7 +143,7 @@ async fn accounts_on(context: &Context, group: GroupId, node: NodeId) -> Replica
     Ok(found)
 }
 
-async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChanges<Key, Value> {
+async fn keys_on(context: &Context, group: GroupId, node: NodeId) -> ReplicaChanges<Key, KeyEntry> {
     let mut found = BTreeMap::new();
     let mut next = Some((ShardId(0), None));
     while let Some((shard, from)) = next {
@@ -175,9 +175,9 @@ fn opening(context: &Context, account: AccountId) -> u128 {
     if is_initial { context.settings.initial_balance() } else { 0 }
 }
 
-fn key_cell(state: &ReplicaValue<Value>) -> Cell {
+fn key_cell(state: &ReplicaValue<KeyEntry>) -> Cell {
     match state {
-        ReplicaValue::Current(value) => Cell::Text(text::brief(value.as_bytes())),
+        ReplicaValue::Current(entry) => Cell::Text(text::brief(entry.value.as_bytes())),
         ReplicaValue::Opening => Cell::Absent,
         ReplicaValue::Absent(absence) => Cell::text(format!("({absence})")),
     }
@@ -200,6 +200,7 @@ struct Values {
     kind: &'static str,
     replicas: Object<NodeId, Cell>,
     key: Cell,
+    revisions: Object<NodeId, Cell>,
     down: Vec<String>,
     /// The nodes that run, but do not respond because of a certificate.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -216,9 +217,13 @@ fn balances(context: &Context, row: &ComparisonRow<ShownAccount, Balance>) -> Ba
     }
 }
 
-fn values(row: &ComparisonRow<Key, Value>) -> Values {
+fn values(row: &ComparisonRow<Key, KeyEntry>) -> Values {
     let replicas = by_node(row, |state| match state {
-        ReplicaValue::Current(value) => Cell::Bytes(value.as_bytes().to_vec()),
+        ReplicaValue::Current(entry) => Cell::Bytes(entry.value.as_bytes().to_vec()),
+        ReplicaValue::Opening | ReplicaValue::Absent(_) => Cell::None,
+    });
+    let revisions = by_node(row, |state| match state {
+        ReplicaValue::Current(entry) => Cell::wide(entry.revision),
         ReplicaValue::Opening | ReplicaValue::Absent(_) => Cell::None,
     });
     let nodes = |absence| {
@@ -229,6 +234,7 @@ fn values(row: &ComparisonRow<Key, Value>) -> Values {
         kind: "values",
         replicas,
         key: row.subject.label(),
+        revisions,
         down: nodes(Absence::Down),
         refused: nodes(Absence::Refused),
     }
@@ -278,6 +284,8 @@ impl RowLabel for Key {
 
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::model::Value;
+
     use super::*;
 
     #[test]
@@ -299,7 +307,7 @@ mod tests {
     #[test]
     fn a_key_is_shown_as_present_absent_or_down_on_each_replica() {
         let key = |name: &'static str| Key::new(name).unwrap();
-        let value = |text: &'static str| Value::new(text).unwrap();
+        let value = |text: &'static str| KeyEntry::from(Value::new(text).unwrap());
         let g1 = vec![
             (NodeId(1), Ok(BTreeMap::from([(key("b"), value("down")), (key("c"), value("1"))]))),
             (NodeId(2), Ok(BTreeMap::from([(key("c"), value("2"))]))),
@@ -311,9 +319,9 @@ mod tests {
         assert_eq!(
             lines,
             [
-                r#"{"kind":"values","replicas":{"n4":"x"},"key":"a","down":[]}"#,
-                r#"{"kind":"values","replicas":{"n1":"down"},"key":"b","down":["n3"]}"#,
-                r#"{"kind":"values","replicas":{"n1":"1","n2":"2"},"key":"c","down":["n3"]}"#,
+                r#"{"kind":"values","replicas":{"n4":"x"},"key":"a","revisions":{"n4":"1"},"down":[]}"#,
+                r#"{"kind":"values","replicas":{"n1":"down"},"key":"b","revisions":{"n1":"1"},"down":["n3"]}"#,
+                r#"{"kind":"values","replicas":{"n1":"1","n2":"2"},"key":"c","revisions":{"n1":"1","n2":"1"},"down":["n3"]}"#,
             ]
         );
         let cells: Vec<Cell> = changed[1].replicas.values().map(key_cell).collect();

@@ -103,6 +103,7 @@ fn condition(condition: &Check, erasable: Erasable) -> String {
         Check::AtMost(bound) => format!("at_most {};", compared(bound)),
         Check::Is(is) => format!("is {};", key_use(&is.key, is, erasable)),
         Check::IsNot(is) => format!("is_not {};", key_use(&is.key, is, erasable)),
+        Check::Revision(required) => format!("revision {};", key_use(&required.key, required, erasable)),
         Check::Committed(name) => format!("committed {name};"),
     }
 }

@@ -82,13 +82,16 @@ mod tests {
     }
 
     #[test]
-    fn no_command_has_an_alias() {
+    fn only_the_list_of_keys_has_an_alias() {
         let cli = Cli::command();
         let mut commands = vec![&cli];
+        let mut aliases = Vec::new();
         while let Some(command) = commands.pop() {
-            assert_eq!(command.get_all_aliases().next(), None, "{command}");
+            aliases.extend(command.get_all_aliases());
             commands.extend(command.get_subcommands());
         }
+        // Users of Redis look for this name.
+        assert_eq!(aliases, ["scan"]);
     }
 
     #[test]

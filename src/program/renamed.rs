@@ -42,7 +42,7 @@ const RENAMED: &[(&str, &[&str])] = &[
     ("report", &["ledger report"]),
     ("restore", &["backup restore"]),
     ("rolling-restart", &["cluster rolling-restart"]),
-    ("scan", &["kv scan"]),
+    ("scan", &["kv list"]),
     ("start", &["node start"]),
     ("stop", &["node stop"]),
     ("swap", &["kv swap"]),

@@ -120,7 +120,12 @@ fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
         "kv cas a b c --id ab",
         "kv cas a --absent c",
         "kv add a -5 --id ab",
-        "kv scan a/b --to a/c --limit 1024",
+        "kv scan a/b --to a/c --limit 1025",
+        "kv list",
+        "kv watch a --hex",
+        "kv put a - --ttl 5s --if-absent",
+        "kv put a -5 --if-revision 7",
+        "kv del a --if-revision 7",
         "kv mget a b c",
         "kv mput a b c d --id ab",
         "kv swap a b --id ab",
@@ -182,6 +187,9 @@ fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
         "txn show --id ab --account 1 --key a",
         "kv get",
         "kv put a",
+        "kv put a b --ttl 10",
+        "kv put a b --if-revision 0",
+        "kv put a b --if-revision 7 --if-absent",
         "kv add a b",
         "kv mput a",
         "kv swap a",
@@ -214,7 +222,7 @@ fn valid_command_lines_parse_and_invalid_ones_are_usage_errors() {
     .chain(["group add g4", "group add n1 g4", "group relocate g1", "node drain", "node remove g1"])
     .chain(["shard", "shard move s1", "shard move g2 s1", "shard move s2-s1 g2", "shard move s1 g2 --rate 0"])
     .chain(["shard move s1 g2 --longest-pause 0s", "shard move s1 g2 --rate 5", "shard pause", "shard load"])
-    .chain(["kv scan a --limit 0", "kv scan a --limit 1025", "kv cas a", "kv cas a b c d", "kv put a b --id x"])
+    .chain(["kv list a --limit 0", "kv put a b --ttl 0s", "kv cas a", "kv cas a b c d", "kv put a b --id x"])
     {
         assert_eq!(understand(line).expect_err(line).exit, Exit::Usage, "{line}");
     }

@@ -122,11 +122,12 @@ impl Dispatcher {
         let connection = &mut self.connection;
         if !globals.same_cluster(&self.globals) {
             let context = Context::connect(globals).await?;
-            return command(&context).await;
+            return command(&Context { is_in_shell: true, ..context }).await;
         }
         if connection.is_none() {
             let context = Context::connect(globals).await?;
-            *connection = Some(Box::new(Context { default_consistency: self.consistency.clone(), ..context }));
+            let default_consistency = self.consistency.clone();
+            *connection = Some(Box::new(Context { default_consistency, is_in_shell: true, ..context }));
         }
         let Some(context) = connection else { return Err(Failure::unavailable("not connected")) };
         context.format = globals.output;

@@ -1,8 +1,12 @@
-//! The commands for keys and transactions, across three groups.
+//! The commands for keys and transactions, across several groups.
+
+mod client;
+mod lists;
+mod revisions;
 
 use drachma_formats::bytes::to_hex;
-use drachma_protocol::ids::GroupId;
-use drachma_protocol::model::Key;
+use drachma_protocol::ids::{GroupId, TransferId};
+use drachma_protocol::model::{Key, Operation, Status, Transaction, VALUE_LIMIT};
 use serde_json::{Value, json};
 
 use crate::support::{TestCluster, configuration, text, wait_until};
@@ -54,9 +58,8 @@ fn every_command_for_keys_does_what_it_says() {
     let [a, b, c] = [&keys[0], &keys[1], &keys[2]].map(String::as_str);
     single_keys(&cluster, a);
     compare_and_set(&cluster, b);
-    counters_and_scans(&cluster);
+    counters(&cluster);
     json_output_preserves_keys_and_values(&cluster);
-    a_scan_can_continue_from_any_key(&cluster);
     several_keys(&cluster, [a, b, c]);
     lookups(&cluster, c);
     cluster.verify(&[]);
@@ -75,21 +78,34 @@ fn single_keys(cluster: &TestCluster, key: &str) {
     assert_eq!(rows(cluster, 0, &["kv", "append", key, "+two"])[0]["length"], 7);
     assert_eq!(rows(cluster, 0, &["kv", "get", key])[0]["value"], "one+two");
     assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key, "--hex"]).0, "6f6e652b74776f\n");
-    rows(cluster, 0, &["kv", "put", key, "00ff0a", "--hex"]);
-    assert_eq!(cluster.cli(&["kv", "get", key]).stdout, b"\x00\xff\n\n", "a file gets the value itself");
+    let put = rows(cluster, 0, &["kv", "put", key, "00ff0a", "--hex"]).remove(0);
+    let got = cluster.cli(&["kv", "get", key]);
+    assert_eq!(got.stdout, b"\x00\xff\n\n", "a file gets the value itself");
+    assert!(text(&got.stderr).contains("--raw leaves it out"), "{got:?}");
     assert_eq!(
         rows(cluster, 0, &["kv", "get", key]),
-        [json!({"key": to_hex(key.as_bytes()), "value": "00ff0a", "hex": true})]
+        [json!({"key": to_hex(key.as_bytes()), "value": "00ff0a", "revision": put["revision"], "hex": true})]
     );
-    rows(cluster, 0, &["kv", "del", key]);
-    rows(cluster, 0, &["kv", "del", key]);
+    for (id, outcome, existed) in [("d1", "committed", true), ("d2", "not_found", false), ("d1", "committed", true)] {
+        let row = rows(cluster, 0, &["kv", "del", key, "--id", id]).remove(0);
+        assert_eq!((&row["outcome"], &row["deleted"]), (&outcome.into(), &existed.into()), "{row}");
+    }
+    // Version 0.4.0 sent a deletion without a condition.
+    let old =
+        Transaction::new(TransferId(0xd3), Vec::new(), vec![Operation::Delete(Key::new(key.to_owned()).unwrap())]);
+    assert_eq!(cluster.block_on(cluster.client.transact(&old, None)).status, Status::Committed);
+    let row = rows(cluster, 0, &["kv", "del", key, "--id", "d3"]).remove(0);
+    assert_eq!((&row["outcome"], &row["deleted"]), (&"committed".into(), &Value::Null), "{row}");
+    cluster.assert_cli(0, "kv del k*", "patterns are not supported");
     stdout_and_stderr(cluster, 1, &["kv", "get", key]);
 }
 
 fn compare_and_set(cluster: &TestCluster, key: &str) {
     let wrong = rows(cluster, 1, &["kv", "cas", key, "1", "2"]);
     assert_eq!((&wrong[0]["outcome"], &wrong[0]["code"]), (&"rejected".into(), &"condition".into()), "{wrong:?}");
+    cluster.assert_cli(1, &format!("kv cas {key} 1 2"), &format!("Key {key} does not exist now"));
     rows(cluster, 0, &["kv", "cas", key, "1", "--absent"]);
+    cluster.assert_cli(1, &format!("kv cas {key} 7 2"), &format!("Key {key} now has the value `1` (revision "));
     assert_eq!(rows(cluster, 1, &["kv", "cas", key, "1", "--absent"])[0]["code"], "condition");
     rows(cluster, 0, &["kv", "cas", key, "1", "2"]);
     assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", key]).0, "2\n");
@@ -97,21 +113,13 @@ fn compare_and_set(cluster: &TestCluster, key: &str) {
     assert!(stdout_and_stderr(cluster, 2, &["kv", "cas", key, "1", "2", "--absent"]).1.contains("KEY VALUE"));
 }
 
-fn counters_and_scans(cluster: &TestCluster) {
+fn counters(cluster: &TestCluster) {
     assert_eq!(rows(cluster, 0, &["kv", "add", "c/1", "5"])[0]["number"], "5");
     assert_eq!(rows(cluster, 0, &["kv", "add", "c/1", "-7"])[0]["number"], "-2");
-    assert_eq!(rows(cluster, 0, &["kv", "add", "c/3", "3"])[0]["number"], "3");
-    assert_eq!(rows(cluster, 0, &["kv", "add", "c/2", "2"])[0]["number"], "2");
-    let names = |rows: &[Value]| rows.iter().map(|row| row["key"].as_str().unwrap().to_owned()).collect::<Vec<_>>();
-    assert_eq!(names(&rows(cluster, 0, &["kv", "scan", "c/"])), ["c/1", "c/2", "c/3"]);
-    assert_eq!(names(&rows(cluster, 0, &["kv", "scan", "c/2", "--to", "c/3"])), ["c/2"]);
-    let (out, err) = stdout_and_stderr(cluster, 0, &["kv", "scan", "c/", "--limit", "2"]);
-    assert!(out.contains("c/2") && !out.contains("c/3") && err.contains("continue from c/3"), "{out}{err}");
-    assert!(
-        stdout_and_stderr(cluster, 2, &["kv", "scan", "c/", "--to", "d/"])
-            .1
-            .contains("share the part before the first `/`")
-    );
+    let first = rows(cluster, 0, &["kv", "add", "c/1", "3", "--id", "c1"]).remove(0);
+    rows(cluster, 0, &["kv", "put", "c/1", "-5"]);
+    let again = rows(cluster, 0, &["kv", "add", "c/1", "3", "--id", "c1"]).remove(0);
+    assert_eq!((&again["number"], &again["revision"]), (&"1".into(), &first["revision"]), "{again}");
 }
 
 /// Different values and keys are also different in JSON.
@@ -121,43 +129,13 @@ fn json_output_preserves_keys_and_values(cluster: &TestCluster) {
         assert_eq!(rows(cluster, 0, &["kv", "get", "v/1"])[0]["value"], value);
         assert_eq!(stdout_and_stderr(cluster, 0, &["kv", "get", "v/1"]).0, format!("{value}\n"));
         rows(cluster, 0, &["kv", "put", &format!("v/{value}"), ""]);
-        assert_eq!(rows(cluster, 0, &["kv", "scan", &format!("v/{value}")])[0]["key"], format!("v/{value}"));
+        assert_eq!(rows(cluster, 0, &["kv", "list", &format!("v/{value}")])[0]["key"], format!("v/{value}"));
         let table = stdout_and_stderr(cluster, 0, &["kv", "mget", "v/1"]).0;
         assert!(table.lines().count() == 2 && !table.contains(['\u{1b}', '\u{202e}', '\t']), "{table:?}");
     }
     // Numbers under keys and balances are exact in every language.
     assert_eq!(rows(cluster, 0, &["kv", "add", "v/n", "9007199254740993"])[0]["number"], "9007199254740993");
     assert_eq!(rows(cluster, 0, &["balance", "9000"])[0]["balance"], "10");
-}
-
-/// Each page says where the next one begins, in a form that can be pasted into a shell.
-fn a_scan_can_continue_from_any_key(cluster: &TestCluster) {
-    let keys: [&[u8]; 8] =
-        [b"p/\0", b"p/\t1", b"p/\t2", b"p/\n", b"p/ 'b' $x", b"p/\\t1", "p/\u{202e}".as_bytes(), b"p/\xff"];
-    let writes = keys.map(|key| json!({"key": to_hex(key), "put": "76", "hex": true}));
-    let file = cluster.scratch.file("keys.json", &json!({"id": "keys", "writes": writes}).to_string());
-    rows(cluster, 0, &["txn", "run", &file]);
-    let mut sorted = keys.map(to_hex);
-    sorted.sort();
-    let mut words = vec!["p/".to_owned()];
-    let mut seen = Vec::new();
-    loop {
-        let arguments: Vec<&str> =
-            ["kv", "scan", "--limit", "1"].into_iter().chain(words.iter().map(String::as_str)).collect();
-        let row = rows(cluster, 0, &arguments).remove(0);
-        let err = stdout_and_stderr(cluster, 0, &arguments).1;
-        let key = row["key"].as_str().unwrap();
-        seen.push(if row["hex"] == true { key.to_owned() } else { to_hex(key.as_bytes()) });
-        let Some((how, from)) = err.trim_end().split_once("from ") else { break };
-        // As `eval` reads it.
-        let shell = std::process::Command::new("bash").args(["-c", &format!("printf %s {from}")]).output().unwrap();
-        words = vec![text(&shell.stdout)];
-        if how.contains("--hex-keys") {
-            words.push("--hex-keys".to_owned());
-        }
-        assert!(!row["next"].is_null(), "{row}");
-    }
-    assert_eq!(seen, sorted);
 }
 
 fn several_keys(cluster: &TestCluster, [a, b, c]: [&str; 3]) {
@@ -204,11 +182,48 @@ fn an_unknown_write_prints_the_command_that_gets_a_final_answer() {
     assert!(out.contains("unavailable") || out.contains("unknown"), "{out}");
     let line = err.lines().find_map(|line| line.trim().strip_prefix("drachma ")).unwrap_or_else(|| panic!("{err}"));
     assert_eq!(line, format!("txn cancel --id {:032x} --key={}", 0xa1, keys[0]));
+    // An unrecorded write cannot be cancelled, and its id says nothing.
+    let hint = cluster.run_cli(3, &format!("kv put {} z --if-revision 7", keys[1]));
+    assert!(hint.contains("drachma kv get") && !hint.contains("cancel"), "{hint}");
     cluster.start_all();
     let settled = rows(&cluster, 0, &line.split(' ').collect::<Vec<_>>());
     assert_eq!(settled[0]["code"], "cancelled", "{settled:?}");
     assert_eq!(rows(&cluster, 1, &["kv", "mput", &keys[0], "x", &keys[1], "y", "--id", "a1"])[0]["code"], "cancelled");
     cluster.verify(&[]);
+}
+
+/// Two groups on one node.
+fn two_groups(name: &str) -> TestCluster {
+    TestCluster::start(name, &configuration(1, &[&[1], &[1]]))
+}
+
+#[test]
+fn a_value_from_standard_input_comes_back_byte_for_byte() {
+    let cluster = two_groups("stdin");
+    let with_input = |line: &str, input: &[u8]| {
+        let path = cluster.scratch.path("input");
+        std::fs::write(&path, input).unwrap();
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", "30s"]).collect();
+        let output = cluster.command(&words).stdin(std::fs::File::open(path).unwrap()).output().unwrap();
+        (output.status.code().unwrap(), text(&output.stderr))
+    };
+    let stored = || cluster.cli(&["kv", "get", "k", "--raw", "--timeout", "30s"]).stdout;
+    for value in [&b""[..], b"line\n", b"\0\xff\r\n\n", &[7; VALUE_LIMIT]] {
+        assert_eq!(with_input("kv put k -", value), (0, String::new()));
+        assert_eq!(stored(), value);
+    }
+    assert_eq!(with_input("kv put k - --hex", b"2d\n").0, 0);
+    assert_eq!(with_input("kv cas k - a", b"-").0, 0);
+    assert_eq!(with_input("kv append k -", b"b").0, 0);
+    for (line, input, part) in [
+        ("kv put k -", &[7; VALUE_LIMIT + 1][..], "at most 262144 bytes"),
+        ("kv put k - --hex", b"xy", "hexadecimal digits"),
+        ("kv mput k - l -", b"x", "only one value"),
+    ] {
+        let (status, err) = with_input(line, input);
+        assert!(status == 2 && err.contains(part), "{line}: {err}");
+    }
+    assert_eq!(stored(), b"ab");
 }
 
 #[test]

@@ -2,17 +2,13 @@
 
 use drachma_protocol::model::{Key, Value};
 
-use super::row::row;
 use super::{Cell, Field};
-use crate::bytes::to_hex;
 
 /// A key or a value.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ByteString {
     /// Text, or `{"hex":"00ff"}` if the bytes are not UTF-8.
     Bytes(Vec<u8>),
-    /// A string of hexadecimal digits, whatever the bytes are.
-    Hex(Vec<u8>),
     /// The value of a key that does not exist.
     Absent,
 }
@@ -27,22 +23,12 @@ impl ByteString {
     pub fn value(value: Option<&Value>) -> ByteString {
         value.map_or(ByteString::Absent, |value| ByteString::Bytes(value.as_bytes().to_vec()))
     }
-
-    /// The same bytes in hexadecimal digits, if `hex` is set.
-    #[must_use]
-    pub fn hex_if(self, hex: bool) -> ByteString {
-        match self {
-            ByteString::Bytes(bytes) if hex => ByteString::Hex(bytes),
-            other => other,
-        }
-    }
 }
 
 impl From<ByteString> for Cell {
     fn from(data: ByteString) -> Cell {
         match data {
             ByteString::Bytes(bytes) => Cell::Bytes(bytes),
-            ByteString::Hex(bytes) => Cell::Text(to_hex(&bytes)),
             ByteString::Absent => Cell::Absent,
         }
     }
@@ -51,15 +37,5 @@ impl From<ByteString> for Cell {
 impl Field for ByteString {
     fn cells(&self, cells: &mut Vec<Cell>) {
         cells.push(self.clone().into());
-    }
-}
-
-row! {
-    /// A key with its value: `get`, `mget`, `scan`.
-    Entry {
-        /// The key.
-        key: ByteString,
-        /// Its value.
-        value: ByteString,
     }
 }

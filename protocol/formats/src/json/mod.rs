@@ -11,6 +11,6 @@ mod row;
 mod tests;
 
 pub use cell::{Cell, JsonInteger, Object, wide};
-pub use keys::{ByteString, Entry};
+pub use keys::ByteString;
 pub use outcomes::{Age, Blame, Conflict, FoundTransaction, Freshness, Lookup, Outcome, Swapped, Verdict};
 pub use row::{Column, Field, Optional, Row, Table};

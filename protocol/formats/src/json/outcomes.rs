@@ -1,7 +1,7 @@
 //! The outcomes of writes, and the replies of their operations.
 
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::{self, IdRecord, Reason};
+use drachma_protocol::model::{self, IdRecord, Reason, Revision};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
 
@@ -12,7 +12,7 @@ row! {
     /// An outcome with its reason.
     Verdict {
         /// `committed`, `rejected`, `id_conflict`, `accepted`, `denied`, `unavailable` or `unknown`; in a [`Lookup`]
-        /// also `not_found`.
+        /// and after `del` also `not_found`.
         outcome: &'static str,
         /// Why it was rejected.
         code: Option<Reason>,
@@ -60,6 +60,10 @@ row! {
         conflict: Optional<Conflict>,
         /// Whether the consistency level was met; present at level `all`, and whenever it was not.
         level_met: Optional<bool>,
+        /// After a commit that writes keys: their new revision.
+        revision: Optional<Revision>,
+        /// After `del`: whether the key existed.
+        deleted: Optional<bool>,
         /// After `add`: the new number.
         number: Optional<i64>,
         /// After `append`: the new length in bytes.
@@ -80,6 +84,8 @@ impl Outcome {
             blame: Blame::default(),
             conflict: Optional(None),
             level_met: Optional(None),
+            revision: Optional(None),
+            deleted: Optional(None),
             number: Optional(None),
             length: Optional(None),
             swapped: Optional(None),
@@ -179,6 +185,7 @@ impl FoundTransaction {
 
 row! {
     /// How current a read is.
+    #[derive(Default)]
     Freshness {
         /// At level `any`: the maximum age of the state that was read.
         age_us: Optional<Age>,

@@ -1,7 +1,7 @@
 //! Derives an object's JSON and its table columns from one list of fields.
 
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::Reason;
+use drachma_protocol::model::{Reason, Revision};
 use drachma_protocol::time::Date;
 use serde::Serialize;
 
@@ -89,6 +89,7 @@ macro_rules! single_cells {
 single_cells! {
     u32, u64, i64, u128, AccountId => |number| Cell::number(number);
     &'static str, String, TransferId, Reason => |text| Cell::text(text);
+    Revision => |revision| Cell::wide(revision);
     bool => |value| Cell::Bool(*value);
     Date => |date| Cell::moment(*date);
 }
@@ -154,17 +155,6 @@ impl Table {
             keep(row, &shown);
         }
         Table { headers, rows }
-    }
-
-    /// Appends fields that all rows share.
-    #[must_use]
-    pub fn with(mut self, shared: impl Row) -> Table {
-        let Table { headers, rows } = Table::of([shared]);
-        self.headers.extend(headers);
-        for row in &mut self.rows {
-            row.extend_from_slice(&rows[0]);
-        }
-        self
     }
 }
 

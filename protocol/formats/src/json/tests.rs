@@ -3,7 +3,7 @@
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{self, Value};
 
-use super::{Age, Cell, Conflict, Entry, Freshness, Optional, Outcome, Table, Verdict};
+use super::{Age, Cell, Conflict, Freshness, Optional, Outcome, Table, Verdict};
 
 /// Serializes a row. The 30 leading zeros of its id are removed to keep the expected texts short.
 fn json(row: &impl serde::Serialize) -> String {
@@ -33,8 +33,7 @@ fn an_absent_value_has_a_cell_but_no_json_field() {
 }
 
 #[test]
-fn shared_fields_are_added_even_to_an_empty_table() {
+fn an_unknown_age_is_a_word() {
     let freshness = Freshness { age_us: Optional(Some(Age(None))), level_met: Optional(None) };
     assert_eq!(json(&freshness), r#"{"age_us":"unknown"}"#);
-    assert_eq!(Table::of::<Entry>([]).with(freshness).headers, ["key", "value", "age_us"]);
 }
