@@ -36,6 +36,8 @@ let localConsole;
 
 const leg = (from, to, amount) => ({ ledger: 'EUR', from, to, amount });
 const pay = (key, body, status = 201, path = '') => cluster.expect(status, 'POST', `/transactions${path}`, body, key);
+const writeKeys = writes => cluster.expect(200, 'POST', '/keys', { writes });
+const hex = text => Buffer.from(text).toString('hex');
 const report = () => cluster.expect(200, 'GET', '/cluster');
 const visit = route => browser.open(`${cluster.url}/#/${route}`);
 
@@ -386,6 +388,109 @@ const checks = {
     await browser.run(() => void (window.fetch = window.realFetch));
   },
 
+  async 'a capture in parts stays a capture when its rest expires'() {
+    await pay('tab', { reference: 'tab-7', hold: { expires: false }, transfers: [leg('alice', 'bob', '10.00')] });
+    await pay('tab-part', { amounts: ['6.00'], hold: { seconds: 1 }, transfers: [leg('alice', 'bob', '4.00')] }, 201, '/tab/capture');
+    await until('the expiry', async () => (await cluster.expect(200, 'GET', '/transactions/tab-part')).hold.state === 'expired');
+    await visit('transactions?text=tab-7');
+    await browser.sees('tr', /^6\.00 EUR Capture Rest expired tab-part /);
+    await browser.sees('tr', /^10\.00 EUR Partly captured tab /);
+    await visit('transactions/tab-part');
+    await browser.lists('.heading .badge', ['Capture']);
+    await browser.lists('.figure', ['Captured 6.00 EUR', 'Refunded 0.00 EUR', 'Not refunded 6.00 EUR', 'Expired 4.00 EUR']);
+  },
+
+  async 'keys are listed by prefix and in pages, with their revisions and expiries'() {
+    const names = wanted => browser.lists('td.lead a', wanted);
+    await browser.click('.side a', /Keys/);
+    await browser.sees('.empty', /No keys yet/);
+    await isUsable();
+    const seats = Array.from({ length: 30 }, (_, at) => `seat/${10 + at}`);
+    await writeKeys(seats.map(key => ({ key, put: 'free' })));
+    const { revision } = await writeKeys([{ key: 'lock/payouts', put: 'worker-3', ttl: 90_000 }, { key: 'season', put: '' }]);
+    await browser.click('.heading button', /Refresh/);
+    await names(['lock/payouts', 'season', ...seats.slice(0, 23)]);
+    await browser.sees('tr', new RegExp(`^lock/payouts worker-3 8 B ${revision} .* in 1 d`));
+    await browser.sees('tr', new RegExp(`^season empty 0 B ${revision} never$`));
+    await isUsable();
+    await browser.fill('prefix', 'seat');
+    await names(seats.slice(0, 25));
+    await browser.click('.pager button', /Next/);
+    await names(seats.slice(25));
+    await browser.fill('prefix', 'Seat');
+    await browser.sees('.empty', /No keys have this prefix/);
+    await browser.fill('notation', 'hex');
+    await browser.sees('.notice.bad');
+    await browser.fill('prefix', hex('lock/'));
+    await names(['lock/payouts']);
+    await browser.click('td a', /^lock/);
+    await browser.sees('.facts', new RegExp(`^Revision ${revision} Expires .* in 1 d.* Size 8 bytes$`));
+    await browser.lists('.content', ['worker-3']);
+    await isUsable();
+    await browser.click('.choice button', /Hexadecimal/);
+    await browser.lists('.content', ['0000 77 6f 72 6b 65 72 2d 33 worker-3']);
+    await writeKeys([{ key: 'lock/payouts', delete: true }]);
+    await browser.click('.heading button', /Refresh/);
+    await browser.sees('.empty', /No such key/);
+    await isUsable();
+  },
+
+  async 'binary, huge and hostile keys and values are shown safely'() {
+    // The page cuts this value within a character.
+    const huge = '€'.repeat(87_381);
+    const [long, odd] = [`odd/${'k'.repeat(1020)}`, `odd/${MARKUP}?#%\u202e`];
+    const writes = [
+      { key: `${hex('odd/')}ff00`, put: 'c3280041', hex: true }, { key: 'odd/huge', put: huge }, { key: long, put: 'v'.repeat(5000) },
+      { key: odd, put: `${MARKUP}\u202e\0` }, { key: '..', put: 'dots' }, { key: ' ', put: 'blank' },
+    ];
+    await writeKeys(writes);
+    const open = async (prefix, link) => {
+      await visit(`keys?prefix=${prefix}`);
+      await browser.click('td a', link);
+      await browser.sees('.content');
+      assert.deepEqual(await browser.texts('main :is(img, script)'), []);
+      await isUsable();
+    };
+    await visit('keys?prefix=odd/');
+    await browser.lists('td.lead a', [odd.replace('\u202e', '\\u{202e}'), 'odd/huge', `${long.slice(0, 120)}…`, '6f 64 64 2f ff 00']);
+    await browser.lists('td.rest', [`${MARKUP}\\u{202e}\\u{0}`, `${'€'.repeat(120)}…`, `${'v'.repeat(120)}…`, 'hexc3 28 00 41']);
+    assert.deepEqual(await browser.texts('main :is(img, script)'), []);
+    await isUsable();
+    await shoot(browser, 'keys-hostile');
+    await open('odd/', /<img/);
+    await browser.lists('.content', [`${MARKUP}\\u{202e}\\u{0}`]);
+    await open('odd/', /^6f/);
+    await browser.lists('.content', ['0000 c3 28 00 41 .(.A']);
+    await open('odd/', /kkk/);
+    await open('.', /^\.\.$/);
+    await browser.lists('.content', ['dots']);
+    await open('', /^20$/);
+    await browser.lists('.content', ['blank']);
+    await open('odd/', /huge/);
+    await browser.lists('[aria-label=Value] :is(.content, footer)', ['€'.repeat(1365), 'The first 4,096 of 262,143 bytes. The download has them all.']);
+    await browser.click('button', /Download/);
+    await until('the download', () => readdirSync(directory).includes('value.bin'));
+    assert.equal(readFileSync(`${directory}/value.bin`, 'utf8'), huge);
+    // They would slow down the move below.
+    await writeKeys(writes.map(({ put, ...write }) => ({ ...write, delete: true })));
+  },
+
+  async 'a user sees only its own keys, and is told why'() {
+    const token = await cluster.command('access token create usher --role reader --keys seat');
+    await until('the token', async () => (await cluster.once('GET', '/whoami', undefined, undefined, token)).status === 200);
+    await browser.open(`${cluster.url}/#token=${token}`);
+    await browser.sees('.user', /usher/);
+    await visit('keys');
+    await browser.sees('[aria-label=Keys]', /you may read those of seat .* Expires \(UTC\) seat\/10 /);
+    await browser.fill('prefix', 'lock/');
+    await browser.sees('.empty', /You may not read these keys .* is seat\./);
+    await visit('keys/season');
+    await browser.sees('.empty', /You may not read this key/);
+    await isUsable();
+    await browser.open(`${cluster.url}/#token=${cluster.token}`);
+    await browser.sees('.user', /owner/);
+  },
+
   async 'empty states are centred, whatever their icon'() {
     await search('nothing');
     await browser.sees('.empty', /Nothing found/);
@@ -421,8 +526,10 @@ const checks = {
 
   async 'a move can be watched'() {
     const value = 'x'.repeat(30_000);
-    // The first 32 KiB are copied at once, whatever the rate. Six keys in s0 outlast the check.
-    for (let at = 0; !((await report()).shards[0].keys >= 6); at += 4) {
+    // The first 32 KiB are copied at once, whatever the rate. Six more keys in s0 outlast the check.
+    const shard = async () => (await report()).shards[0];
+    const before = await until('the size of s0', () => shard().then(it => it.keys >= 0 && it));
+    for (let at = 0; !((await shard()).keys >= before.keys + 6); at += 4) {
       await pay(`keys-${at}`, { writes: [0, 1, 2, 3].map(more => ({ key: `key-${at + more}`, put: value })) });
     }
     await search('s0');
@@ -446,7 +553,10 @@ const checks = {
     await browser.sees('td a', /^order-1$/);
     assert.doesNotMatch((await browser.texts('main'))[0], /USD/);
     assert.equal(await browser.run(() => location.hash), '#/');
-    assert.deepEqual(await browser.texts('.side nav a'), ['Payments', 'Ledgers']);
+    assert.deepEqual(await browser.texts('.side nav a'), ['Payments', 'Ledgers', 'Keys']);
+    await visit('keys');
+    await browser.sees('.empty', /You may not read any keys/);
+    await isUsable();
     await search('Hotel Aurora');
     await browser.sees('.empty', /Nothing found/);
     await cluster.command(`access token revoke ${token}`);

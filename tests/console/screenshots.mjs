@@ -72,7 +72,18 @@ async function fill(cluster) {
   await pay('order-4712', { reference: 'inv-89', transfers: [leg(alice, 'fees:orders', '1.20'), leg(alice, hotel, '9500.00')] }, 402);
 }
 
-/** Takes the pictures of the pages about money: while the books are empty, and with the marketplace's history. */
+const KEYS = [
+  { key: 'config/checkout', put: JSON.stringify({ currencies: ['EUR', 'GBP'], fee: '1.20', hold_seconds: 604_800, retries: 3 }, null, 2) },
+  { key: 'config/maintenance', put: '' },
+  { key: 'counter/invoices', put: '18204' },
+  { key: 'leader/scheduler', put: 'worker-2:7c1e9a40', ttl: 600 },
+  { key: 'lock/payouts', put: 'worker-5:d03b66f1', ttl: 300 },
+  { key: Buffer.from('logo/aurora').toString('hex'), put: `89504e470d0a1a0a0000000d49484452${'00c8f3a17b'.repeat(300)}`, hex: true },
+  { key: 'order-5001/status', put: 'shipped' },
+  { key: 'session/9f2c41d7', put: 'customer:alice', ttl: 86_400 },
+];
+
+/** Takes the pictures of the pages about money and keys: while the cluster is empty, and with the marketplace's history. */
 export async function showBooks(browser, cluster) {
   const show = async (name, route, ...sign) => {
     await browser.open('about:blank');
@@ -89,7 +100,12 @@ export async function showBooks(browser, cluster) {
   await show('empty-search', 'search/aurora', '.empty');
   await cluster.expect([200, 201], 'PUT', '/ledgers/EUR/accounts/customer:zoe', {});
   await show('empty-account', 'ledgers/EUR/accounts/customer:zoe', '.empty');
+  await show('empty-keys', 'keys', '.empty');
   await fill(cluster);
+  await cluster.expect(200, 'POST', '/keys', { writes: KEYS });
+  await show('keys', 'keys', 'tbody tr');
+  await show('key', 'keys/config%2Fcheckout', '.content');
+  await show('key-binary', 'keys/logo%2Faurora', '.content');
   await show('payments', 'transactions', 'tbody tr');
   await show('search', 'search/aurora', '.hits');
   await show('account', `ledgers/EUR/accounts/${CUSTOMERS[0]}?dates=effective`, '.plot');

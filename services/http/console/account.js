@@ -4,22 +4,18 @@ import { Pages, Resource, csv, path, withQuery } from './api.js';
 import { balanceChart } from './balance.js';
 import { h } from './dom.js';
 import { filters, hrefWith, period, periodFields, query, tabs, viewOf } from './filter.js';
-import { amount, day, decimal, duration, isZero, words, zone } from './format.js';
+import { amount, day, decimal, isZero, words, zone } from './format.js';
 import { FREEZES, description, paymentRows, paymentTable } from './payments.js';
-import { accountLink, download, hrefs, listed, shown, transactionLink } from './resources.js';
+import { accountLink, download, expiry, hrefs, listed, shown, transactionLink } from './resources.js';
 import { badge, card, empty, facts, figures, fromTo, heading, money, signed, table, time } from './ui.js';
 
 const VIEWS = [['payments', 'Payments'], ['statement', 'Statement'], ['holds', 'Open holds'], ['updates', 'Updates']];
 
 function holdTable(ledger, rows) {
-  const expiry = ({ expires_at }) => {
-    const left = Date.parse(expires_at) - Date.now();
-    return expires_at ? [time(expires_at), h('span.muted', left > 0 ? ` in ${duration(left)}` : ' due')] : 'never';
-  };
   return table([
     ['Transaction', it => transactionLink(it.transaction)],
     ['Accounts', it => fromTo(accountLink(ledger, it.from), accountLink(ledger, it.to)), 'wide'],
-    [`Expires (${zone})`, expiry, 'tight'],
+    [`Expires (${zone})`, it => expiry(it.expires_at), 'tight'],
     ['Amount', it => money(it.amount), 'number'],
   ], rows);
 }

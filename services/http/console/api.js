@@ -57,6 +57,8 @@ function incomplete() {
 
 export const get = async (target, options) => (await request(target, options)).json().catch(incomplete);
 
+export const bytesOf = async response => new Uint8Array(await response.arrayBuffer().catch(incomplete));
+
 /** A whole CSV file. Without the byte order mark, Excel garbles every letter that is not ASCII. */
 export async function csv(target) {
   const response = await request(withQuery(target, { format: 'csv' }), { wait: FILE_WAIT });

@@ -95,10 +95,10 @@ export function startOf(plain, timeZone) {
   return Math.max(start, 0);
 }
 
-/** `a`, `a and b`, `a, b and c`; beyond four, `a, b, c and 7 more`. */
-export function list(items) {
+/** `a`, `a and b`, `a, b and c`; beyond four, `a, b, c and 7 more`. The type `disjunction` says `or`. */
+export function list(items, type) {
   const shown = items.length > 4 ? [...items.slice(0, 3), `${items.length - 3} more`] : items;
-  return new Intl.ListFormat('en-GB').format(shown);
+  return new Intl.ListFormat('en-GB', { type }).format(shown);
 }
 
 /** `no_leader` becomes `No leader`. */

@@ -6,6 +6,7 @@ import { cluster, forget, isOperator, isStale, poll, stuck, stuckCount, verdicts
 import { drawWith, h, patch, redraw } from './dom.js';
 import { duration, useZone } from './format.js';
 import { inDoubt } from './in-doubt.js';
+import { hexKey, keys, textKey } from './keys.js';
 import { ledger, ledgers } from './ledger.js';
 import { finishMap } from './map.js';
 import { overview } from './overview.js';
@@ -29,6 +30,9 @@ const ROUTES = [
   [/^ledgers\/([^/]+)\/accounts\/([^/]+)$/, account],
   [/^transactions$/, payments],
   [/^transactions\/([^/]+)$/, transaction],
+  [/^keys$/, keys],
+  [/^keys\/([^/]+)$/, textKey],
+  [/^keys\/hex\/((?:[0-9a-f]{2})+)$/, hexKey],
   [/^search\/([^/]+)$/, search],
 ];
 
@@ -70,7 +74,8 @@ function navigation() {
         link('in-doubt', 'clock', 'In doubt', report && stuck(report).length > 0 && mark('warn', stuckCount(report), 'stuck')),
       ],
       link('transactions', 'payment', 'Payments'),
-      link('ledgers', 'ledger', 'Ledgers')),
+      link('ledgers', 'ledger', 'Ledgers'),
+      link('keys', 'key', 'Keys')),
     report && h('a.state', { href: '#/', class: tone }, h('strong', report.name), h('span', state)));
 }
 

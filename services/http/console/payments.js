@@ -74,16 +74,22 @@ export function paidLegs(it, members = []) {
   return own.length > 0 || !capture ? own : withEffect(capture, 'captured');
 }
 
+/** What has become of a transaction's hold, in words. */
+function holdState(it) {
+  const isPart = it.hold.state === 'captured' && withEffect(it, 'held').some(leg => leg.captured !== leg.amount);
+  return isPart ? 'Partly captured' : it.hold.state === 'open' ? 'Held' : words(it.hold.state);
+}
+
+/** Whether it has moved money and held more, as a capture in parts does. The end of that hold says nothing about the money that has moved. */
+const holdsRest = it => Boolean(it.hold?.state) && withEffect(it, ...MOVING).length > 0;
+
 /** What has become of a committed transaction. */
 export function state(it, members) {
   const paid = paidLegs(it, members);
   if (paid.some(leg => leg.reversed && !isZero(leg.reversed))) {
     return badge('plain', paid.every(leg => isZero(total([leg.amount], [leg.reversed ?? '0']))) ? 'Refunded' : 'Partly refunded');
   }
-  const { state: held } = it.hold ?? {};
-  if (!held) return status(it);
-  const isPart = held === 'captured' && withEffect(it, 'held').some(leg => leg.captured !== leg.amount);
-  return badge(HOLD_TONES[held] ?? 'plain', isPart ? 'Partly captured' : held === 'open' ? 'Held' : words(held));
+  return it.hold?.state && !holdsRest(it) ? badge(HOLD_TONES[it.hold.state] ?? 'plain', holdState(it)) : status(it);
 }
 
 /** Adds to each row of a list what has become of it. A list has only the records, which never change. */
@@ -109,7 +115,11 @@ export async function paymentRows(target, options) {
 
 function statusCell(row) {
   if (row.isStateUnknown) return [badge('warn', 'Committed'), h('p.muted', 'Present state unknown')];
-  return [state(row, row.members), row.code && row.code !== 'cancelled' && h('p.muted', words(reason(row.code)))];
+  return [
+    state(row, row.members),
+    holdsRest(row) && h('p.muted', `Rest ${holdState(row).toLowerCase()}`),
+    row.code && row.code !== 'cancelled' && h('p.muted', words(reason(row.code))),
+  ];
 }
 
 export const textsOf = it => [it.reference, ...Object.values(it.metadata ?? {})].filter(Boolean);

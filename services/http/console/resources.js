@@ -3,7 +3,7 @@
 import { PAGE, isTransient, path, withQuery } from './api.js';
 import { h, redraw } from './dom.js';
 import * as format from './format.js';
-import { button, empty, icon, none, prose, spoken } from './ui.js';
+import { button, empty, icon, none, prose, spoken, time } from './ui.js';
 
 export const hrefs = {
   ledger: (ledger, query = {}) => withQuery(path`#/ledgers/${ledger}`, query),
@@ -15,6 +15,12 @@ export const hrefs = {
 export const accountLink = (ledger, name) => h('a.name', { href: hrefs.account(ledger, name) }, name);
 
 export const transactionLink = id => (id ? h('a.name', { href: hrefs.transaction(id) }, id) : none());
+
+/** When a hold or a key expires, if ever. */
+export function expiry(date) {
+  const left = Date.parse(date) - Date.now();
+  return date ? [time(date), h('span.muted', left > 0 ? ` in ${format.duration(left)}` : ' due')] : 'never';
+}
 
 export const loading = () => h('.loading', { role: 'status' }, spoken('Loading'), h('i'), h('i'), h('i'));
 
@@ -86,7 +92,7 @@ export function download(read) {
     redraw();
   };
   return {
-    button: name => button('download', state.isBusy ? 'Downloading…' : 'CSV', () => save(name)),
+    button: (name, label = 'CSV') => button('download', state.isBusy ? 'Downloading…' : label, () => save(name)),
     failure: () => state.problem && failure(state.problem, ' Nothing was downloaded.'),
   };
 }

@@ -42,7 +42,8 @@ function sums(it, members) {
     const own = figure(it.captures ? 'Captured' : 'Paid', withEffect(it, 'posted', 'captured'));
     const refunds = [figure('Refunded', paid, leg => leg.reversed), figure('Not refunded', paid, rest('reversed'))];
     // A capture in parts holds the rest under its own name.
-    return figures(own ? [own, ...refunds, it.hold?.state === 'open' && figure('Still held', held)] : [...hold, ...refunds]);
+    const remainder = it.hold?.state === 'open' ? figure('Still held', held) : it.hold?.state !== 'captured' && ended && figure(ended, held);
+    return figures(own ? [own, ...refunds, remainder] : [...hold, ...refunds]);
   });
 }
 

@@ -23,6 +23,7 @@ const ICONS = {
   copy: 'M9 9h11v11H9ZM5 15H4V4h11v1',
   arrow: 'M5 12h14m-5-5 5 5-5 5',
   payment: 'M3 6h18v12H3Zm0 4.5h18M6.5 14.5h3',
+  key: 'M8 11.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9Zm3.2 1.3L20 4m-3.2 3.2 3 3M14 10l2 2',
   filter: 'M4 7h16M7 12h10m-7 5h4',
   back: 'm14.5 6-6 6 6 6',
   forward: 'm9.5 6 6 6-6 6',

@@ -31,6 +31,7 @@ const FILES: &[(&str, &str)] = &files![
     "filter.js",
     "format.js",
     "in-doubt.js",
+    "keys.js",
     "ledger.js",
     "main.js",
     "map.js",
