@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use drachma_client::Grant;
 use drachma_client::books::{Books, TxnName};
+use drachma_protocol::model::VALUE_LIMIT;
 use http_body_util::BodyExt;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
@@ -24,7 +25,7 @@ use crate::budget::Charge;
 use crate::guard::{closing_response, refuse};
 use crate::problem::{Problem, kinds};
 use crate::users::TokenClient;
-use crate::{ServiceState, strict};
+use crate::{ServiceState, api, strict};
 
 /// Maximum size of a body in bytes.
 const BODY_LIMIT: usize = 1 << 20;
@@ -38,6 +39,8 @@ const REQUEST_MEMORY: usize = 16 << 10;
 /// An estimate of a request's memory for each byte of its body: parsed, as a transaction, in a frame, and in the
 /// result.
 const MEMORY_PER_BYTE: usize = 16;
+/// The same for a body that is a key's value, which is only copied.
+const MEMORY_PER_VALUE_BYTE: usize = 4;
 /// An estimate of a large record.
 const RECORD_MEMORY: usize = 64 << 10;
 /// Maximum number of records that a call of the books reads at once.
@@ -98,7 +101,10 @@ pub(crate) struct Call {
 
 impl Call {
     /// Authenticates a request, and reads its body within the user's memory budget.
-    async fn admit(request: Request, shared: &Arc<ServiceState>) -> Result<(Call, Vec<(String, String)>), Response> {
+    pub(crate) async fn admit(
+        request: Request,
+        shared: &Arc<ServiceState>,
+    ) -> Result<(Call, Vec<(String, String)>), Response> {
         let (mut parts, body) = request.into_parts();
         let (token_client, grant) = match authorize(&parts, shared) {
             Ok(found) => found,
@@ -108,12 +114,18 @@ impl Call {
         if !charge.resize(REQUEST_MEMORY) {
             return Err(refuse(body, kinds::OVERLOADED.problem()).await);
         }
-        let limit = if parts.uri.path() == "/v1/batch" { BATCH_LIMIT } else { BODY_LIMIT };
-        let mut body = read_body(body, limit, |bytes| charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * bytes))
+        let is_value = parts.uri.path().starts_with(api::KEY);
+        let limit = match parts.uri.path() {
+            "/v1/batch" => BATCH_LIMIT,
+            _ if is_value => VALUE_LIMIT,
+            _ => BODY_LIMIT,
+        };
+        let memory_per_byte = if is_value { MEMORY_PER_VALUE_BYTE } else { MEMORY_PER_BYTE };
+        let mut body = read_body(body, limit, |bytes| charge.resize(REQUEST_MEMORY + memory_per_byte * bytes))
             .await
             .map_err(closing_response)?;
         // Generated clients in Go and Java send `null` for a body that was not given.
-        if matches!(strict::strip_bom(&body).trim_ascii(), b"" | b"null") && is_json(&parts.headers) {
+        if !is_value && matches!(strict::strip_bom(&body).trim_ascii(), b"" | b"null") && is_json(&parts.headers) {
             body.clear();
         }
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
@@ -183,26 +195,48 @@ impl Call {
         self.deadline += Duration::from_secs(seconds.saturating_sub(MAX_WAIT_SECS));
     }
 
+    /// The seconds in `Prefer: wait`, as the caller gave them.
+    pub(crate) fn preferred_wait(&self) -> Option<u64> {
+        preferred_seconds(&self.headers)
+    }
+
     /// Whether the caller has said how long it wants to wait.
     pub(crate) fn prefers_to_wait(&self) -> bool {
-        preferred_seconds(&self.headers).is_some_and(|seconds| seconds > 0)
+        self.preferred_wait().is_some_and(|seconds| seconds > 0)
+    }
+
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        &self.headers
+    }
+
+    pub(crate) fn idempotency_key(&self) -> Result<TxnName, Problem> {
+        let missing = || kinds::IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key");
+        self.optional_idempotency_key()?.ok_or_else(missing)
     }
 
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
-    pub(crate) fn idempotency_key(&self) -> Result<TxnName, Problem> {
+    pub(crate) fn optional_idempotency_key(&self) -> Result<Option<TxnName>, Problem> {
         let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
         let mut values = self.headers.get_all(IDEMPOTENCY_KEY).into_iter();
-        let missing = || kinds::IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key");
-        let text = String::from_utf8_lossy(values.next().ok_or_else(missing)?.as_bytes());
+        let Some(value) = values.next() else { return Ok(None) };
+        let text = String::from_utf8_lossy(value.as_bytes());
         if values.next().is_some() {
             return Err(invalid("the request has several names".to_owned()));
         }
         let name = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(&text);
-        name.parse::<TxnName>().map_err(|error| invalid(error.to_string()))
+        name.parse::<TxnName>().map(Some).map_err(|error| invalid(error.to_string()))
     }
 
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         parse(&self.headers, &self.body)
+    }
+
+    /// Takes out a body of any media type. Its memory stays charged.
+    pub(crate) fn take_bytes(&mut self) -> Result<Vec<u8>, Problem> {
+        if is_compressed(&self.headers) {
+            return Err(kinds::COMPRESSED_VALUE.problem().in_parameter("Content-Encoding"));
+        }
+        Ok(std::mem::take(&mut self.body))
     }
 
     /// The name of the transaction with this index in the body of a batch, as far as that can be read.
@@ -331,21 +365,26 @@ pub(crate) fn parse<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Re
 
 /// Whether the headers declare JSON that is not compressed.
 fn is_json(headers: &HeaderMap) -> bool {
-    let is_any = |word: &[u8], words: [&str; 2]| {
-        words.iter().any(|known| word.trim_ascii().eq_ignore_ascii_case(known.as_bytes()))
-    };
     let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().split(|byte| *byte == b';').next());
+    media_type.is_some_and(|media_type| is_any(media_type, [JSON, "application/merge-patch+json"]))
+        && !is_compressed(headers)
+}
+
+fn is_compressed(headers: &HeaderMap) -> bool {
     let mut codings =
         headers.get_all(CONTENT_ENCODING).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    media_type.is_some_and(|media_type| is_any(media_type, [JSON, "application/merge-patch+json"]))
-        && codings.all(|coding| is_any(coding, ["identity", ""]))
+    !codings.all(|coding| is_any(coding, ["identity", ""]))
+}
+
+fn is_any(word: &[u8], words: [&str; 2]) -> bool {
+    words.iter().any(|known| word.trim_ascii().eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// The decoded parameters of the path and the query.
 async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
     let mut pairs: Vec<_> = match RawPathParams::from_request_parts(parts, &()).await {
         Ok(path) => path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
-        // Payments bypass the router, so they have no path parameters.
+        // Payments and single keys bypass the router, so they have no path parameters.
         Err(RawPathParamsRejection::MissingPathParams(_)) => Vec::new(),
         Err(_) => return Err(kinds::INVALID_REQUEST.because("the path is not UTF-8")),
     };

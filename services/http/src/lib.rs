@@ -116,6 +116,9 @@ pub fn service(config: ServiceConfig) -> Service {
         Ok(()) if request.method() == Method::POST && request.uri().path() == api::TRANSACTIONS => {
             guard.finish(axum::handler::Handler::call(api::transactions::pay, request, Arc::clone(&shared)))
         }
+        Ok(()) if request.uri().path().starts_with(api::KEY) => {
+            guard.finish(api::keys::serve(request, Arc::clone(&shared)))
+        }
         Ok(()) => guard.finish(routes.clone().call(request).map(IntoResponse::into_response)),
         Err(problem) => guard.finish(guard::refuse(request.into_body(), problem)),
     })

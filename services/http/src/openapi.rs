@@ -4,7 +4,7 @@ use drachma_client::books::LEGS_LIMIT;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{accounts, changes, events, ledgers, reports, search, service, transactions};
+use crate::api::{KEY, accounts, changes, events, keys, ledgers, reports, search, service, transactions};
 use crate::json::text;
 use crate::problem;
 
@@ -18,6 +18,7 @@ use crate::problem;
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
         accounts::list_holds, accounts::list_entries, accounts::list_updates, accounts::read,
         ledgers::list_ledger_updates,
+        keys::get_key, keys::put_key, keys::delete_key, keys::transact_keys, keys::list::list_keys,
         changes::list_changes, events::list_events,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),
@@ -31,7 +32,8 @@ use crate::problem;
         (name = "payments", description = "Requests that move or reserve money, exactly once under their name."),
         (name = "transactions", description = "Batches, and the records of transactions."),
         (name = "ledgers", description = "Currencies and other units."),
-        (name = "accounts", description = "Accounts, balances, statements and keys."),
+        (name = "accounts", description = "Accounts, balances, statements and snapshots."),
+        (name = "keys", description = "The key-value store, with revisions, expiry, transactions and watches."),
         (name = "reports", description = "Charts of accounts, balance sheets, income statements and closed periods."),
         (name = "changes", description = "The stream of all changes in one order, and its events."),
         (name = "service", description = "The caller, the server and the cluster."),
@@ -39,7 +41,7 @@ use crate::problem;
 )]
 struct Api;
 
-const DESCRIPTION: &str = "A sharded, replicated ledger. Every movement of money is a transaction with a name, its \
+const DESCRIPTION: &str = "A sharded, replicated ledger and key-value store. Every movement of money is a transaction with a name, its \
     `Idempotency-Key`, which never expires and never pays twice.\n\n**Only 201, 402 and the 200 of a cancel end a payment.** \
     After a 429, a 5xx or no response, repeat the request with the same name, or cancel it.\n\nRequests must not have unknown \
     members, duplicate members or nulls. Responses may get further members and codes.";
@@ -55,8 +57,11 @@ fn document() -> Value {
     document["components"]["parameters"] = shared_parameters();
     document["components"]["headers"] = shared_headers();
     for (path, operations) in object(&mut document["paths"]) {
-        for operation in object(operations).values_mut() {
+        for (method, operation) in object(operations) {
             complete(path, operation);
+            if operation["tags"][0] == "keys" {
+                complete_for_keys(path, method, operation);
+            }
         }
     }
     document["components"]["responses"] =
@@ -102,6 +107,24 @@ fn shared_parameters() -> Value {
                 every retry. Take it from your own data, or use a UUID, a ULID, or random bytes in hex or base64.",
             "schema": {"type": "string", "pattern": format!("^({name}|\"{name}\")$")}, "example": "order-4711",
         },
+        "KeyIdempotencyKey": {
+            "name": "Idempotency-Key", "in": "header", "required": false,
+            "description": "Makes a retry safe: it gets the first outcome, and writes nothing. It is unique for the user and the \
+                request's first key. Use a new one, such as a UUID, for each write.",
+            "schema": {"type": "string", "pattern": format!("^({name}|\"{name}\")$")},
+        },
+        "Key": {
+            "name": "key", "in": "path", "required": true, "schema": {"type": "string", "minLength": 1}, "example": "greeting",
+            "description": "1 to 1,024 bytes, percent-encoded. It may contain `/`.",
+        },
+        "IfMatch": {
+            "name": "If-Match", "in": "header", "required": false, "schema": {"type": "string"},
+            "description": "The key's revision in quotes, as in `ETag`; or `*` for any. Only a read takes a list.",
+        },
+        "IfNoneMatch": {
+            "name": "If-None-Match", "in": "header", "required": false, "schema": {"type": "string"},
+            "description": "For a put: `*`, if the key must not exist. A read also takes revisions in quotes.",
+        },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
             "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing.",
@@ -118,6 +141,8 @@ fn shared_headers() -> Value {
         |description, required| json!({"description": description, "required": required, "schema": {"type": "string"}});
     json!({
         "Drachma-Cluster": header("The cluster's id.", true),
+        "Drachma-Expires": header("When the key expires, if it does, by RFC 3339.", false),
+        "ETag": header("The key's revision, in quotes.", false),
         "Idempotent-Replayed": header("`true` if the outcome existed before. Even your first response may be a replay.", false),
         "Location": header("The path of the transaction.", true),
         "Retry-After": header("The seconds to wait before a retry.", true),
@@ -148,7 +173,7 @@ fn headers(names: &[&str]) -> Value {
 
 fn problem_response(status: u16, description: &str) -> Value {
     let headers = headers(match status {
-        402 => &["Idempotent-Replayed"],
+        402 | 412 => &["Idempotent-Replayed"],
         429 | 503 => &["Retry-After"],
         _ => &[],
     });
@@ -199,7 +224,46 @@ fn complete(path: &str, operation: &mut Value) {
             _ => has_token,
         };
         if applies {
-            responses.insert(status.to_string(), json!({"$ref": format!("#/components/responses/{name}")}));
+            responses.entry(status.to_string()).or_insert(json!({"$ref": format!("#/components/responses/{name}")}));
+        }
+    }
+}
+
+/// Adds what `utoipa` cannot derive from the handlers of keys: bodies of bytes, and headers.
+fn complete_for_keys(path: &str, method: &str, operation: &mut Value) {
+    let is_single = path.ends_with("{key}");
+    let writes = method != "get";
+    let shared = [
+        ("Key", is_single),
+        ("IfMatch", is_single),
+        ("IfNoneMatch", is_single && method != "delete"),
+        ("KeyIdempotencyKey", writes),
+    ];
+    for (name, _) in shared.into_iter().filter(|(_, applies)| *applies) {
+        operation["parameters"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"$ref": format!("#/components/parameters/{name}")}));
+    }
+    let bytes = json!({"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}});
+    if method == "put" {
+        operation["requestBody"] = json!({"description": "The value, of at most 256 KiB.", "content": bytes});
+    }
+
+    let responses = &mut operation["responses"];
+    if writes {
+        responses["200"]["headers"] = headers(&["Idempotent-Replayed"]);
+        responses["422"] = problem_response(422, "The `Idempotency-Key` belongs to another write.");
+    }
+    if method == "put" {
+        responses["200"]["headers"] = headers(&["ETag", "Idempotent-Replayed"]);
+        responses["408"] = json!({"$ref": "#/components/responses/Timeout"});
+        responses["413"] = json!({"$ref": "#/components/responses/TooLarge"});
+    }
+    if is_single && !writes {
+        responses["200"]["content"] = bytes;
+        for status in ["200", "304"] {
+            responses[status]["headers"] = headers(&["ETag", "Drachma-Expires"]);
         }
     }
 }
@@ -265,7 +329,8 @@ fn the_openapi_document_has_every_route_and_every_schema_that_it_names() {
         let target = rest.split('"').next().unwrap();
         assert!(document.pointer(target).is_some(), "there is no {target}");
     }
-    let mut routes: Vec<&str> = include_str!("api/mod.rs").split('"').filter(|text| text.starts_with("/v1/")).collect();
+    let routes = include_str!("api/mod.rs").split('"').filter(|text| text.starts_with("/v1/"));
+    let mut routes: Vec<&str> = routes.map(|route| if route == KEY { "/v1/keys/{key}" } else { route }).collect();
     routes.sort_unstable();
     assert_eq!(document["paths"].as_object().unwrap().keys().collect::<Vec<_>>(), routes);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use drachma_client::books::Books;
-use drachma_client::{Client, Grant, Options};
+use drachma_client::{Client, Grant, Options, StreamOrigin};
 use drachma_tls::{Token, TokenHash, TokenRefusal};
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
@@ -30,6 +30,7 @@ const CODE_LIFETIME: Duration = Duration::from_secs(300);
 pub(crate) struct TokenClient {
     options: Options,
     books: OnceCell<Books>,
+    origin: OnceCell<StreamOrigin>,
     pub(crate) share: Arc<Share>,
     pub(crate) tail: Arc<Tail>,
     idle_checks: AtomicU32,
@@ -40,6 +41,7 @@ impl TokenClient {
         Arc::new(TokenClient {
             options,
             books: OnceCell::new(),
+            origin: OnceCell::new(),
             share,
             tail: Tail::new(),
             idle_checks: AtomicU32::new(0),
@@ -62,6 +64,16 @@ impl TokenClient {
             Ok(Err(error)) => Err(kinds::UNAVAILABLE.because(format!("cannot connect to the cluster: {error}"))),
             Err(_) => Err(kinds::UNAVAILABLE.because("no node responded")),
         }
+    }
+
+    /// The origin of the change stream, which never changes.
+    pub(crate) async fn origin(&self, until: Instant) -> Result<&StreamOrigin, Problem> {
+        if let Some(origin) = self.origin.get() {
+            return Ok(origin);
+        }
+        let client = self.books(until).await?.client();
+        let origin = Box::pin(client.origin(Some(until.saturating_duration_since(Instant::now())))).await?;
+        Ok(self.origin.get_or_init(async || origin).await)
     }
 }
 

@@ -187,6 +187,7 @@ pub(crate) fn count(replies: &[Reply], status: u16) -> usize {
 pub(crate) struct Reply {
     pub(crate) status: u16,
     headers: BTreeMap<String, String>,
+    pub(crate) bytes: Vec<u8>,
     pub(crate) text: String,
     pub(crate) json: Value,
 }
@@ -201,10 +202,13 @@ impl Reply {
         }
         let header = |line: &str| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned()));
         let headers: BTreeMap<String, String> = head.lines().filter_map(header).collect();
-        let mut text = String::new();
-        stream.take(headers["content-length"].parse().unwrap()).read_to_string(&mut text).unwrap();
+        let status = head[9..12].parse().unwrap();
+        let length = if status == 304 { 0 } else { headers["content-length"].parse().unwrap() };
+        let mut bytes = Vec::new();
+        stream.take(length).read_to_end(&mut bytes).unwrap();
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         let json = serde_json::from_str(&text).unwrap_or_default();
-        let reply = Reply { status: head[9..12].parse().unwrap(), headers, text, json };
+        let reply = Reply { status, headers, bytes, text, json };
         reply.check();
         reply
     }
@@ -217,8 +221,9 @@ impl Reply {
             "{self:?}"
         );
         let (outcome, is_final) = match self.status {
-            200 | 201 => return,
+            200 | 201 | 304 => return,
             402 => ("rejected", true),
+            409 | 412 if self.text.contains("needs a new Idempotency-Key") => ("rejected", true),
             422 => ("conflict", true),
             429 | 503 => ("unknown", false),
             400..500 => ("refused", false),

@@ -38,7 +38,7 @@ fn the_change_stream_is_read_in_pages() {
 }
 
 /// Copies the disk of a node, and returns a function that sets it back to the copy.
-fn copy_disk(cluster: &mut TestCluster, node: NodeId) -> impl FnOnce(&mut TestCluster) + use<> {
+pub(super) fn copy_disk(cluster: &mut TestCluster, node: NodeId) -> impl FnOnce(&mut TestCluster) + use<> {
     let directory = data::directory(cluster.local.data(), node);
     let copy = directory.with_extension("copy");
     cluster.local.stop_all().unwrap();

@@ -11,6 +11,7 @@ mod controls;
 mod erasure;
 mod events;
 mod failures;
+mod keys;
 mod lists;
 mod names;
 mod payments;

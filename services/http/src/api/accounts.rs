@@ -374,7 +374,7 @@ pub(crate) async fn list_updates(CallWith(mut call, params): CallWith<ListUpdate
 }
 
 /// An estimate of the keys and values that a snapshot may return.
-const VALUES_MEMORY: usize = 4 << 20;
+pub(super) const VALUES_MEMORY: usize = 4 << 20;
 
 /// Read a consistent snapshot
 ///
@@ -395,8 +395,8 @@ pub(crate) async fn read(CallWith(mut call, Nothing {}): CallWith<Nothing>) -> H
     for ((read, found), wants_hex) in reads.iter().zip(found).zip(wants_hex) {
         match (read, found) {
             (_, ReadValue::Account(Some(account))) => response.accounts.push(Account::from(*account)),
-            (Read::Key(key), ReadValue::Value(value)) => {
-                response.keys.push(KeyValue::new(key, value.as_ref(), wants_hex))
+            (Read::Key(key), ReadValue::Value(entry)) => {
+                response.keys.push(KeyValue::new(key, entry.as_ref(), wants_hex))
             }
             (_, ReadValue::Rows(rows)) => response.scans.push(ScanPage::new(&rows, wants_hex)),
             _ => return Err(kinds::NO_SUCH_ACCOUNT.problem().at(&format!("/accounts/{}", response.accounts.len()))),

@@ -1,6 +1,6 @@
 //! The change stream, as whole transactions.
 
-use drachma_client::{Change, ChangeCursor};
+use drachma_client::{Change, ChangeCursor, StreamOrigin};
 use serde::Deserialize;
 
 use super::stream::{AccountFilter, DEFAULT_LIMIT, PageCollector, PageEnd, StreamQuery, read};
@@ -49,18 +49,34 @@ pub(crate) async fn list_changes(CallWith(mut call, params): CallWith<ListChange
     let ListChangesParams { from, limit, ledger, account, code, keys } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(AccountFilter::Text);
-    let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_TRANSACTION, ledger, account, code, keys };
-    let mut transactions: Vec<ChangeTransaction> = Vec::new();
-    let PageEnd { cursor, has_more, .. } = read(&mut call, &query, &mut transactions).await?;
-    call.ok(&ChangePage { transactions, cursor: cursor.to_string(), has_more })
+    let query = StreamQuery {
+        from,
+        limit,
+        bytes: limit * BYTES_PER_TRANSACTION,
+        is_poll: call.prefers_to_wait(),
+        of_ledger: true,
+        ledger,
+        account,
+        code,
+        keys: keys.map(Into::into),
+    };
+    let token_client = call.token_client();
+    let mut page = Transactions { origin: token_client.origin(call.deadline).await?, all: Vec::new() };
+    let PageEnd { cursor, has_more, .. } = read(&mut call, &query, &mut page).await?;
+    call.ok(&ChangePage { transactions: page.all, cursor: cursor.to_string(), has_more })
 }
 
-impl PageCollector for Vec<ChangeTransaction> {
+struct Transactions<'a> {
+    origin: &'a StreamOrigin,
+    all: Vec<ChangeTransaction>,
+}
+
+impl PageCollector for Transactions<'_> {
     fn add(&mut self, before: ChangeCursor, rows: &[Change]) {
-        self.extend(ChangeTransaction::new(before.cluster, rows));
+        self.all.extend(ChangeTransaction::new(before.cluster, self.origin, rows));
     }
 
     fn count(&self) -> usize {
-        self.len()
+        self.all.len()
     }
 }

@@ -71,7 +71,17 @@ pub(crate) async fn list_events(CallWith(mut call, params): CallWith<ListEventsP
     let ListEventsParams { from, limit, ledger, account, code, kinds, balances } = params;
     let limit = limit.map_or(DEFAULT_LIMIT, |limit| limit.0 as usize);
     let account = account.map(|name| AccountFilter::Named(name.0));
-    let query = StreamQuery { from, limit, bytes: limit * BYTES_PER_EVENT, ledger, account, code, keys: None };
+    let query = StreamQuery {
+        from,
+        limit,
+        bytes: limit * BYTES_PER_EVENT,
+        is_poll: call.prefers_to_wait(),
+        of_ledger: true,
+        ledger,
+        account,
+        code,
+        keys: None,
+    };
     let mut batch = EventBatch::new(call.grant().await?).only(&kinds.map(|kinds| kinds.0).unwrap_or_default());
     let PageEnd { cursor, has_more, bytes } = read(&mut call, &query, &mut batch).await?;
 

@@ -6,6 +6,7 @@ pub(crate) mod accounts;
 pub(crate) mod changes;
 mod csv;
 pub(crate) mod events;
+pub(crate) mod keys;
 pub(crate) mod ledgers;
 pub(crate) mod reports;
 pub(crate) mod search;
@@ -16,12 +17,16 @@ pub(crate) mod transactions;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::StatusCode;
+use axum::http::{HeaderName, StatusCode};
 use axum::routing::{get, post};
 
 use crate::ServiceState;
 
 pub(crate) const TRANSACTIONS: &str = "/v1/transactions";
+/// The rest of such a path is a key. [`keys::serve`] answers it, not the router.
+pub(crate) const KEY: &str = "/v1/keys/";
+
+const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
 pub(crate) fn routes() -> Router<Arc<ServiceState>> {
     Router::new()
@@ -48,6 +53,7 @@ pub(crate) fn routes() -> Router<Arc<ServiceState>> {
         .route("/v1/ledgers/{ledger}/accounts/{name}/entries", get(accounts::list_entries))
         .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
         .route("/v1/ledgers/{ledger}/accounts/{name}/updates", get(accounts::list_updates))
+        .route("/v1/keys", get(keys::list::list_keys).post(keys::transact_keys))
         .route("/v1/reads", post(accounts::read))
         .route("/v1/changes", get(changes::list_changes))
         .route("/v1/events", get(events::list_events))

@@ -1,10 +1,11 @@
-//! Reads a page of the change stream, for changes and for events. The stream arrives in *windows*: all rows between two
+//! Reads a page of the change stream, for changes, events and watches. The stream arrives in *windows*: all rows between two
 //! timestamps. Each request runs its own reader, so a node keeps no state for a consumer between requests. Only idle
 //! long polls share a reader, their token's [`Tail`](crate::tail::Tail).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use drachma_client::books::{AccountRef, Books, LedgerRef};
 use drachma_client::{
     AccountId, Change, ChangeCursor, ChangeFilter, ChangeWindow, Changes, ChangesError, Client, CursorError, Timestamp,
@@ -28,16 +29,21 @@ const CURRENT_FOR: Duration = Duration::from_secs(2);
 /// A response ends after this many windows, or after a long one, so that no request costs the whole history.
 const MAX_WINDOWS_PER_PAGE: usize = 64;
 
+#[derive(Default)]
 pub(super) struct StreamQuery {
     pub(super) from: Option<String>,
     /// A page ends with the transaction that brings it to this many items.
     pub(super) limit: usize,
     /// An estimate of the memory of their rows.
     pub(super) bytes: usize,
+    /// Whether it waits for its first item.
+    pub(super) is_poll: bool,
+    /// Whether it reads the changes of ledgers, which the next three fields filter.
+    pub(super) of_ledger: bool,
     pub(super) ledger: Option<LedgerId>,
     pub(super) account: Option<AccountFilter>,
     pub(super) code: Option<CodeFilter>,
-    pub(super) keys: Option<String>,
+    pub(super) keys: Option<Bytes>,
 }
 
 pub(super) enum AccountFilter {
@@ -123,10 +129,10 @@ async fn follow(
                 changes = changes.with_all_commits();
             }
             first_cursor.get_or_insert(changes.cursor());
-            if !call.prefers_to_wait() {
-                changes.stop_at(Some(current_cut(client, call).await?));
+            if !query.is_poll {
+                changes.stop_at(Some(current_cut(client, call.time_left()).await?));
             }
-            fill_page(changes, call, items, query.limit, bytes).await
+            fill_page(changes, call, items, query, bytes).await
         });
         let position = match (read.await, *reached) {
             (Ok(ReadOutcome::Page(end)), _) => return Ok(end),
@@ -160,9 +166,18 @@ fn empty_page(cursor: ChangeCursor, has_more: bool) -> PageEnd {
 }
 
 /// A timestamp above all that is acknowledged.
-async fn current_cut(client: &Client, call: &Call) -> Result<Timestamp, Problem> {
-    let cut = client.cut(None, Some(call.time_left())).await;
+async fn current_cut(client: &Client, wait: Duration) -> Result<Timestamp, Problem> {
+    let cut = client.cut(None, Some(wait)).await;
     cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
+}
+
+/// The cursor after all that is acknowledged. Every change before it has been applied, so later reads see it. Only a
+/// reader of keys needs to get beyond the last permanent row.
+pub(super) async fn now(client: &Client, has_keys: bool, wait: Duration) -> Result<ChangeCursor, Problem> {
+    let until = Instant::now() + wait;
+    let cut = current_cut(client, wait).await?;
+    let cursor = client.cursor_at(cut, Some(until.saturating_duration_since(Instant::now()))).await?;
+    Ok(if has_keys { cursor.advanced_to(cut) } else { cursor })
 }
 
 /// This node's clock, which timestamps roughly follow.
@@ -174,7 +189,7 @@ impl StreamQuery {
     async fn start(&self, client: &Client, call: &Call) -> Result<ChangeCursor, Problem> {
         let from = match self.from.as_deref() {
             None | Some("start") => ChangeCursor::start(client.cluster()),
-            Some("now") => client.cursor_at(current_cut(client, call).await?, Some(call.time_left())).await?,
+            Some("now") => now(client, self.keys.is_some(), call.time_left()).await?,
             Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
         };
         client.require_past(from, Some(call.time_left())).await?;
@@ -205,11 +220,11 @@ impl StreamQuery {
         });
         let account = account.transpose();
         Ok(ChangeFilter {
-            of_ledger: true,
+            of_ledger: self.of_ledger,
             ledger,
             account: account.map_err(|cause| kinds::INVALID_REQUEST.because(cause).in_parameter("account"))?,
             code: self.code.as_ref().map(|code| code.0),
-            keys: self.keys.clone().map(Into::into),
+            keys: self.keys.clone(),
         })
     }
 }
@@ -226,17 +241,17 @@ fn is_recent(window: &ChangeWindow) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }
 
-/// Reads until the page has `limit` items or `bytes` of rows, the stream stops, or the time or the work of a request is
+/// Reads until the page has its limit of items or `bytes` of rows, the stream stops, or the time or the work of a request is
 /// used up. A long poll ends with its first items.
 async fn fill_page(
     mut changes: Changes,
     call: &Call,
     items: &mut dyn PageCollector,
-    limit: usize,
+    query: &StreamQuery,
     bytes: usize,
 ) -> Result<ReadOutcome, Problem> {
     let from = changes.cursor();
-    let is_poll = call.prefers_to_wait();
+    let StreamQuery { limit, is_poll, .. } = *query;
     let mut cursor = from;
     let mut used = 0;
     let mut windows = 0;

@@ -1,20 +1,18 @@
 //! Payments, holds, captures, releases, reversals, cancels and batches.
 
 use axum::http::header::LOCATION;
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use drachma_client::books::{Action, Amounts, Error, Payment, Receipt, TxnName};
 use serde::Deserialize;
 
-use super::TRANSACTIONS;
+use super::{REPLAYED, TRANSACTIONS};
 use crate::call::{Call, CallWith, HandlerResult, Nothing, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
 use crate::json::responses::{BatchResponse, Cancellation, Transaction};
 use crate::json::text::TransactionId;
 use crate::problem::{PROBLEM_JSON, Problem};
-
-const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams))]

@@ -4,13 +4,14 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use drachma_client::{
-    AccountId, ChangeContent, ChangeCursor, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
+    AccountId, ChangeContent, ChangeCursor, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, StreamOrigin,
+    Transfer,
 };
 use drachma_protocol::model::{self, AppliedUpdate, Label, PeriodFence, Transition};
 use serde::Serialize;
 
 use super::requests::Freeze;
-use super::text::DateTime;
+use super::text::{DateTime, Revision};
 
 /// A part of the change stream.
 #[derive(Serialize)]
@@ -49,8 +50,8 @@ pub struct ChangeTransaction {
 }
 
 impl ChangeTransaction {
-    /// Renders the rows of one transaction in this cluster's stream; `None` if there are none.
-    pub fn new(cluster: ClusterId, rows: &[model::Change]) -> Option<ChangeTransaction> {
+    /// Renders the rows of one transaction in the stream of a cluster with this origin; `None` if there are none.
+    pub fn new(cluster: ClusterId, origin: &StreamOrigin, rows: &[model::Change]) -> Option<ChangeTransaction> {
         let first = rows.first()?;
         let record = rows.iter().find_map(|row| match &row.what {
             ChangeContent::Outcome(decided) if decided.id == row.txn => decided.decode_record(),
@@ -66,7 +67,7 @@ impl ChangeTransaction {
             changes: rows
                 .iter()
                 .filter(|row| !row.is_part_of_definition(rows))
-                .flat_map(|row| [Change::forced(&row.what), Change::new(&row.what)])
+                .flat_map(|row| [Change::forced(&row.what), Change::new(row, origin)])
                 .flatten()
                 .collect(),
         })
@@ -171,7 +172,7 @@ struct Change {
     /// For `period_closed`: the first moment that stays open.
     #[serde(skip_serializing_if = "Option::is_none")]
     closed_before: Option<DateTime>,
-    /// When a hold expires, if it does.
+    /// When a hold or a key expires, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<DateTime>,
     /// The key, in base64.
@@ -180,6 +181,11 @@ struct Change {
     /// Its whole new value, in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<Revision>,
+    /// For `key_deleted`: `true` if the key has expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired: Option<bool>,
     /// Why it was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
@@ -197,15 +203,24 @@ fn some_string(value: impl ToString) -> Option<String> {
 }
 
 impl Change {
-    fn new(row: &ChangeContent) -> Option<Change> {
-        match row {
+    fn new(row: &model::Change, origin: &StreamOrigin) -> Option<Change> {
+        match &row.what {
             ChangeContent::Posted(posting) => Some(Change::of_transfer(ChangeType::TransferPosted, &posting.transfer)),
             ChangeContent::Transition(transition) => Change::of_transition(transition),
             ChangeContent::Key((key, _)) if key.is_reserved() => None,
-            ChangeContent::Key((key, value)) => Some(Change {
-                kind: if value.is_some() { ChangeType::KeySet } else { ChangeType::KeyDeleted },
+            ChangeContent::Key((key, Some(entry))) => Some(Change {
+                kind: ChangeType::KeySet,
                 key: Some(BASE64_STANDARD.encode(key.as_bytes())),
-                value: value.as_ref().map(|value| BASE64_STANDARD.encode(value.as_bytes())),
+                value: Some(BASE64_STANDARD.encode(entry.value.as_bytes())),
+                revision: Some(Revision(entry.revision)),
+                expires_at: entry.expires_at.map(DateTime),
+                ..Change::default()
+            }),
+            ChangeContent::Key((key, None)) => Some(Change {
+                kind: ChangeType::KeyDeleted,
+                key: Some(BASE64_STANDARD.encode(key.as_bytes())),
+                revision: Some(Revision(origin.revision_at(row.at.timestamp))),
+                expired: row.is_key_expiry().then_some(true),
                 ..Change::default()
             }),
             ChangeContent::Outcome(decided) => {

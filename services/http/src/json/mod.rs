@@ -4,6 +4,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod events;
+pub mod keys;
 pub mod reports;
 pub mod requests;
 pub mod responses;

@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 
+use drachma_client::Scan;
 use drachma_client::books::{
     self, Action, Amounts, Bound, Check, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read,
 };
-use drachma_client::{Add, Key, KeyCondition, Put, Scan, Value};
-use drachma_formats::bytes::{from_hex, key_of, value_of};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::text::{AccountName, Amount, DateOrTime, LedgerName, Quantity, Reference, TimeZone, TransactionId};
+use super::keys::{KeyCheck, KeyRead, Write, parse_key};
+use super::text::{
+    AccountName, Amount, DateOrTime, LedgerName, Quantity, Reference, Revision, TimeZone, TransactionId,
+};
 use crate::problem::{Problem, kinds};
 use crate::strict::at_most;
 
@@ -186,7 +188,11 @@ fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<Strin
 }
 
 /// Converts the items of the array `name`.
-fn convert_items<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) -> Result<Vec<U>, Problem> {
+pub(super) fn convert_items<T, U>(
+    name: &str,
+    items: Vec<T>,
+    convert: fn(T) -> Result<U, String>,
+) -> Result<Vec<U>, Problem> {
     let invalid = |index, cause: String| kinds::INVALID_REQUEST.because(cause).at(&format!("/{name}/{index}"));
     items.into_iter().enumerate().map(|(index, item)| convert(item).map_err(|cause| invalid(index, cause))).collect()
 }
@@ -483,7 +489,7 @@ enum Measure {
 /// A condition, in one of three forms:
 ///
 /// - on an account: `ledger`, `account`, optionally `of`, and either `at_least` or `at_most`;
-/// - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals` and `exists`;
+/// - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals`, `exists` and `revision`;
 /// - on another transaction: `committed`.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -504,6 +510,8 @@ struct Condition {
     not_equals: Option<String>,
     /// The key has a value, or has none.
     exists: Option<bool>,
+    /// The key exists, and has this revision. Renewing a lock changes its revision, so require a lock with `equals`.
+    revision: Option<Revision>,
     /// Whether key and value are written in hexadecimal digits.
     hex: Option<bool>,
     /// The transaction with this name has committed.
@@ -512,11 +520,28 @@ struct Condition {
 
 impl Condition {
     fn check(self) -> Result<Check, String> {
-        let Condition { ledger, account, of, at_least, at_most, key, equals, not_equals, exists, hex, committed } =
-            self;
+        let Condition {
+            ledger,
+            account,
+            of,
+            at_least,
+            at_most,
+            key,
+            equals,
+            not_equals,
+            exists,
+            revision,
+            hex,
+            committed,
+        } = self;
         let on_account =
             ledger.is_some() || account.is_some() || of.is_some() || at_least.is_some() || at_most.is_some();
-        let on_key = key.is_some() || equals.is_some() || not_equals.is_some() || exists.is_some() || hex.is_some();
+        let on_key = key.is_some()
+            || equals.is_some()
+            || not_equals.is_some()
+            || exists.is_some()
+            || revision.is_some()
+            || hex.is_some();
         match (on_account, on_key, committed) {
             (true, false, None) => {
                 let expected = "a condition on an account has `ledger`, `account`, and either `at_least` or `at_most`";
@@ -534,71 +559,13 @@ impl Condition {
                 }
             }
             (false, true, None) => {
-                let expected = "a condition on a key has `key`, and one of `equals`, `not_equals` and `exists`";
-                let key = parse_key(key.ok_or(expected)?, hex)?;
-                match (equals, not_equals, exists) {
-                    (Some(text), None, None) => {
-                        Ok(Check::Is(KeyCondition { key, value: Some(parse_value(text, hex)?) }))
-                    }
-                    (None, Some(text), None) => {
-                        Ok(Check::IsNot(KeyCondition { key, value: Some(parse_value(text, hex)?) }))
-                    }
-                    (None, None, Some(true)) => Ok(Check::IsNot(KeyCondition { key, value: None })),
-                    (None, None, Some(false)) => Ok(Check::Is(KeyCondition { key, value: None })),
-                    _ => Err(expected.to_owned()),
-                }
+                let key = key.ok_or(KeyCheck::EXPECTED)?;
+                KeyCheck { key, equals, not_equals, exists, revision, hex }.check()
             }
             (false, false, Some(name)) => Ok(Check::Committed(name.0)),
             _ => Err("a condition examines one thing: an `account`, a `key`, or what has `committed`".to_owned()),
         }
     }
-}
-
-/// A change to a key: one of `put`, `append`, `add` and `delete`.
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-struct Write {
-    /// 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together, and can be scanned.
-    #[cfg_attr(test, schema(example = "orders/4711"))]
-    key: String,
-    /// Sets the value, of at most 256 KiB.
-    put: Option<String>,
-    /// Appends to the value.
-    append: Option<String>,
-    /// Adds to the whole number in the value; a missing key counts as 0.
-    add: Option<i64>,
-    /// `true` deletes the key.
-    delete: Option<bool>,
-    /// Whether key and value are written in hexadecimal digits.
-    hex: Option<bool>,
-}
-
-impl Write {
-    fn write(self) -> Result<books::Write, String> {
-        let key = parse_key(self.key, self.hex)?;
-        match (self.put, self.append, self.add, self.delete) {
-            (Some(text), None, None, None) => Ok(books::Write::Put(Put { key, value: parse_value(text, self.hex)? })),
-            (None, Some(text), None, None) => {
-                Ok(books::Write::Append(Put { key, value: parse_value(text, self.hex)? }))
-            }
-            (None, None, Some(delta), None) => Ok(books::Write::Add(Add { key, delta })),
-            (None, None, None, Some(true)) => Ok(books::Write::Delete(key)),
-            _ => Err("a write has one of `put`, `append`, `add` and `\"delete\": true`".to_owned()),
-        }
-    }
-}
-
-fn bytes(text: String, hex: Option<bool>) -> Result<Vec<u8>, String> {
-    if hex == Some(true) { from_hex(&text) } else { Ok(text.into_bytes()) }
-}
-
-fn parse_key(text: String, hex: Option<bool>) -> Result<Key, String> {
-    key_of(bytes(text, hex)?)
-}
-
-fn parse_value(text: String, hex: Option<bool>) -> Result<Value, String> {
-    value_of(bytes(text, hex)?)
 }
 
 /// What to read in one snapshot: at most 1,000 things together.
@@ -638,18 +605,6 @@ impl ReadsRequest {
 struct AccountRead {
     ledger: LedgerName,
     name: AccountName,
-}
-
-/// A key to read.
-#[derive(Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-struct KeyRead {
-    /// 1 to 1,024 bytes.
-    #[cfg_attr(test, schema(example = "orders/4711"))]
-    key: String,
-    /// Whether the key, and the response, are in hexadecimal digits.
-    hex: Option<bool>,
 }
 
 /// A range of keys that have the same part before the first `/`.

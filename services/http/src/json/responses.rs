@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use drachma_client::books::{self, Details, Line, OpenHold, Page, Receipt, ReceiptKind, Sums};
-use drachma_client::{Grant, Key, PendingState, ScanRows, Value};
-use drachma_formats::bytes::to_hex;
+use drachma_client::{Grant, PendingState, ScanRows};
 use serde::Serialize;
 
+pub use super::keys::KeyValue;
 use super::requests::{Freeze, Rule};
 use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
 use crate::problem::{Problem, fragment, kinds};
@@ -809,31 +809,6 @@ pub(crate) struct ReadsResponse {
     pub(crate) scans: Vec<ScanPage>,
 }
 
-/// A key with its value.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct KeyValue {
-    /// The key.
-    key: String,
-    /// Missing if the key does not exist.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    /// `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hex: Option<bool>,
-}
-
-impl KeyValue {
-    /// Uses hexadecimal digits on request, or if the bytes are not UTF-8.
-    pub fn new(key: &Key, value: Option<&Value>, wants_hex: bool) -> KeyValue {
-        let key = key.as_bytes();
-        let value = value.map(Value::as_bytes);
-        let is_hex = wants_hex || [Some(key), value].into_iter().flatten().any(|bytes| str::from_utf8(bytes).is_err());
-        let text = |bytes| if is_hex { to_hex(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
-        KeyValue { key: text(key), value: value.map(text), hex: is_hex.then_some(true) }
-    }
-}
-
 /// A change of a ledger's setting, or the closing of a period.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -878,7 +853,7 @@ pub(crate) struct ScanPage {
 
 impl ScanPage {
     pub(crate) fn new(ScanRows { rows, next }: &ScanRows, wants_hex: bool) -> ScanPage {
-        let data = rows.iter().map(|(key, value)| KeyValue::new(key, Some(value), wants_hex)).collect();
+        let data = rows.iter().map(|(key, entry)| KeyValue::new(key, Some(entry), wants_hex)).collect();
         let next = next.as_ref().map(|key| KeyValue::new(key, None, wants_hex));
         ScanPage { data, hex: next.as_ref().and_then(|next| next.hex), next: next.map(|next| next.key) }
     }

@@ -3,8 +3,8 @@
 use drachma_client::books::{Action, Amount, Check, Payment, Write};
 use serde_json::{Value, json};
 
+use super::keys::KeyValue;
 use super::requests::{AmountsRequest, BatchRequest, TransactionRequest};
-use super::responses::KeyValue;
 use super::text::{DateTime, Limit};
 use crate::problem::Problem;
 use crate::strict;
@@ -135,8 +135,9 @@ fn conditions_and_writes_are_parsed_and_keys_are_rendered() {
     assert_eq!((&exists.key, &exists.value), (&equals.key, &None));
     assert!(matches!(&parsed.writes[..], [Write::Add(add), Write::Delete(_)] if add.delta == -1));
 
-    let shown = |value, wants_hex| serde_json::to_value(KeyValue::new(&equals.key, value, wants_hex)).unwrap();
-    assert_eq!(shown(equals.value.as_ref(), false), json!({"key": "6b", "value": "ff", "hex": true}));
+    let shown = |entry, wants_hex| serde_json::to_value(KeyValue::new(&equals.key, entry, wants_hex)).unwrap();
+    let entry = equals.value.clone().map(Into::into);
+    assert_eq!(shown(entry.as_ref(), false), json!({"key": "6b", "value": "ff", "revision": "1", "hex": true}));
     assert_eq!((shown(None, false), &shown(None, true)["key"]), (json!({"key": "k"}), &json!("6b")));
 }
 

@@ -3,10 +3,12 @@
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
+use drachma_client::Span;
 use drachma_client::books::{
     self, AccountRef, Date, GivenDate, LedgerRef, PAGE_LIMIT, Paging, REFERENCE_LIMIT, TxnName,
 };
 use drachma_formats::date;
+use drachma_protocol::model::{self, TTL_RANGE};
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -53,6 +55,7 @@ parsed! {
     DateOrTime "a date, or a date and time, as a string" date_or_time;
     TimeZone "the name of a time zone, as a string" from_str;
     Reference "a string" reference;
+    Revision "a revision, as a string" |text| text.parse().map_err(|expected| format!("expected {expected}"));
     Cursor "a cursor" from_str;
     Pattern "a pattern, as a string" from_str;
     Flag "true or false" |text| text.parse::<bool>().map_err(|_| "expected true or false".to_owned());
@@ -76,7 +79,7 @@ macro_rules! shown {
     )+};
 }
 
-shown!(Amount, Cursor, Pattern);
+shown!(Amount, Cursor, Pattern, Revision);
 
 impl Serialize for TransactionId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -257,6 +260,38 @@ fn reference(text: &str) -> Result<String, String> {
     Err(format!("a reference has 1 to {REFERENCE_LIMIT} bytes, not {}", text.len()))
 }
 
+/// The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[1-9][0-9]*$", max_length = 20, example = "1799415847123456000"))]
+pub(crate) struct Revision(pub(crate) model::Revision);
+
+/// For a put: the seconds after which the key expires. Without them it never does, even if it had an expiry before.
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = f64, minimum = 0.001, maximum = 315360000, example = 10))]
+pub(crate) struct Ttl(pub(crate) Span);
+
+impl<'de> Deserialize<'de> for Ttl {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ttl, D::Error> {
+        Ttl::from_seconds(f64::deserialize(deserializer)?).map_err(Error::custom)
+    }
+}
+
+impl Ttl {
+    const EXPECTED: &str = "expected a lifetime in seconds, from 0.001 to 315360000, such as 10 or 0.5";
+
+    fn from_seconds(seconds: f64) -> Result<Ttl, &'static str> {
+        // The cast saturates, so negative numbers, infinity and NaN are out of range.
+        let span = Span((seconds * 1e6).round() as u64);
+        if TTL_RANGE.contains(&span) { Ok(Ttl(span)) } else { Err(Ttl::EXPECTED) }
+    }
+
+    /// Parses a parameter, which is text.
+    pub(crate) fn in_query<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Ttl>, D::Error> {
+        let seconds = String::deserialize(deserializer)?.parse().map_err(|_| Ttl::EXPECTED);
+        seconds.and_then(Ttl::from_seconds).map(Some).map_err(Error::custom)
+    }
+}
+
 /// `next` of the previous page. It contains the list's filter, which need not be repeated, and must not change.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(value_type = String))]
@@ -265,7 +300,7 @@ pub(crate) struct Cursor(pub(crate) books::Cursor);
 /// Maximum number of rows; 100 by default.
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[cfg_attr(test, schema(minimum = 1, maximum = 1000))]
-pub(crate) struct Limit(u32);
+pub(crate) struct Limit(pub(crate) u32);
 
 /// Maximum number of transactions; 1,000 by default.
 #[cfg_attr(test, derive(utoipa::ToSchema))]

@@ -25,12 +25,16 @@ kinds! {
         "An amount is a string, with a point if its ledger has a scale, and is never rounded: \"50.00\" in EUR, \"5000\" in JPY.";
     IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Name required"
         "Name the transaction in the header Idempotency-Key, such as order-4711, and send the same name with every retry.";
+    KEY_IDEMPOTENCY_KEY_REQUIRED 400 "idempotency_key_required" "Idempotency-Key required"
+        "An `add`, `append` or `swap` must not take effect twice. Send the header Idempotency-Key, such as a UUID, and the same one with every retry.";
     TOO_MANY_LINES 400 "too_many_lines" "Too many lines"
         "A report has at most 10,000 lines. Ask for a smaller `depth` or a narrower `match`, or use `drachma ledger report`.";
     UNAUTHENTICATED 401 "unauthenticated" "Not authenticated"
         "Send the header `Authorization: Bearer drm_...`; `drachma access token create USER` issues a token.";
     DENIED 403 "denied" "Denied"
         "GET /v1/whoami shows the user's rights. A user who is limited to some ledgers also gets this for an account that is missing.";
+    KEY_DENIED 403 "denied" "Key denied"
+        "The user may not use this key in this way. GET /v1/whoami shows its permissions, and in `keys` the parts before the first / that it may use.";
     NOT_FOUND 404 "not_found" "No such path"
         "/v1/openapi.json lists the paths of the API. In a name, write / as %2F.";
     NO_SUCH_LEDGER 404 "no_such_ledger" "No such ledger"
@@ -39,6 +43,8 @@ kinds! {
         "The ledger has no such account. Create it with PUT /v1/ledgers/{ledger}/accounts/{name}.";
     NO_SUCH_CHART 404 "no_such_chart" "No chart of accounts"
         "The ledger has no chart of accounts. Give it one with PUT /v1/ledgers/{ledger}/chart, or report by name or by code.";
+    NO_SUCH_KEY 404 "no_such_key" "No such key"
+        "The key was never written, was deleted, or has expired.";
     NO_SUCH_TRANSACTION 404 "no_such_transaction" "No such transaction"
         "The name has no outcome that the user may see. That is not final: a request may still be on its way. To be sure, cancel the name.";
     METHOD_NOT_ALLOWED 405 "method_not_allowed" "Method not allowed"
@@ -55,6 +61,16 @@ kinds! {
         "An account can only be closed with a balance of zero and no holds.";
     ACCOUNTS_LIMIT 409 "accounts_limit" "Too many accounts"
         "A group has reached `[limits] accounts`. An operator must raise the limit, or add a group.";
+    NOT_A_NUMBER 409 "not_a_number" "Not a number"
+        "The value of a key in `add` is not a whole number in decimal digits. No key has changed.";
+    COUNTER_OVERFLOW 409 "overflow" "Overflow"
+        "An `add` would take a counter beyond 64 bits. No key has changed.";
+    VALUES_TOO_LARGE 409 "too_large" "Too large"
+        "An `append` would take a value beyond 256 KiB, or the values to read and swap exceed 2 MiB. No key has changed.";
+    KEY_BYTES_LIMIT 409 "key_bytes_limit" "Too many keys"
+        "A group has reached `[limits] key_bytes`, or the user its share. No key has changed. Delete keys, or ask an operator to raise the limit.";
+    KEY_REJECTED 409 "rejected" "Rejected"
+        "The cluster has rejected the transaction. No key has changed.";
     CURSOR_DIVERGED 409 "cursor_diverged" "Cursor diverged"
         "This cluster was restored from a backup or set back to older disks, and lacks changes that the reader has already seen.";
     UNREADABLE_CHANGE 409 "unreadable_change" "Unreadable change"
@@ -63,22 +79,32 @@ kinds! {
         "A group keeps only its recent changes of keys. Continue without `keys`, read the gap from a backup, or take a cursor with from=now and scan the keys again.";
     CURSOR_EXPIRED 410 "cursor_expired" "Cursor expired"
         "A shard or an account has moved since the cursor was issued. Begin the list again.";
+    WATCH_EXPIRED 410 "watch_expired" "Watch expired"
+        "The watch would miss changes. List the keys again, and continue with the `watch` of that list.";
+    PRECONDITION_FAILED 412 "precondition_failed" "Precondition failed"
+        "No key has changed. Read the present values and revisions before you try again.";
     TOO_LARGE 413 "too_large" "Body too large"
-        "A body has at most 1 MiB, a batch 4 MiB, and the request for a session 1 KiB.";
+        "A body has at most 1 MiB, a batch 4 MiB, the value of a key 256 KiB, and the request for a session 1 KiB.";
     UNSUPPORTED_MEDIA_TYPE 415 "unsupported_media_type" "Unsupported media type"
         "Send the body uncompressed, with the header `Content-Type: application/json`, as `curl --json` does.";
+    COMPRESSED_VALUE 415 "unsupported_media_type" "Compressed value"
+        "A value is stored as it is sent, and would be returned without its Content-Encoding. Leave that header out.";
     WRONG_HOST 421 "wrong_host" "Wrong host"
         "This server listens on loopback, so the header Host must be localhost or a loopback address. A proxy must rewrite it.";
     WRONG_CLUSTER 421 "wrong_cluster" "Wrong cluster"
         "The header Drachma-Cluster names another cluster, where this request may have committed. Check the address, and do not repeat the request here.";
     IDEMPOTENCY_CONFLICT 422 "idempotency_conflict" "Name used for another request"
         "This name belongs to another request, which may have moved money. Find out why they differ before you take a new name.";
+    KEY_IDEMPOTENCY_CONFLICT 422 "idempotency_conflict" "Idempotency-Key used for another write"
+        "An earlier request for this key had the same Idempotency-Key, but other content. This one has changed nothing. Each new write needs a new Idempotency-Key.";
     OVERLOADED 429 "overloaded" "Overloaded"
         "Too many requests are in progress on this node. Repeat the request after Retry-After, with the same name.";
     REPORT_FAILED 503 "report_failed" "Report failed"
         "The nodes lack memory for the names, are too old, or have an inconsistent history. Show `detail` to an operator.";
     UNAVAILABLE 503 "unavailable" "No final answer"
         "If this was a payment, money may have moved: repeat it with the same name, or cancel it.";
+    KEY_UNAVAILABLE 503 "unavailable" "No final answer for keys"
+        "Repeat a read. A write may have taken effect, or may still do so: repeat it with the same Idempotency-Key, or read the key if it had none.";
 }
 
 /// Follows the cause of every rejection, because users do not expect that a rejection uses up the name.
@@ -126,6 +152,16 @@ static REJECTED: ProblemType = rejection("rejected", "Rejected", "The cluster ha
 pub(super) fn of_rejection(reason: Reason) -> &'static ProblemType {
     let code = reason.to_string();
     REJECTIONS.iter().find(|kind| kind.code == code).unwrap_or(&REJECTED)
+}
+
+pub(crate) fn of_key_rejection(reason: Reason) -> &'static ProblemType {
+    match reason {
+        Reason::NotANumber => &NOT_A_NUMBER,
+        Reason::Overflow => &COUNTER_OVERFLOW,
+        Reason::TooLarge => &VALUES_TOO_LARGE,
+        Reason::KeyBytesLimit => &KEY_BYTES_LIMIT,
+        _ => &KEY_REJECTED,
+    }
 }
 
 fn all() -> impl Iterator<Item = &'static ProblemType> {

@@ -67,7 +67,7 @@ fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(QUOTE_LIMIT)]
 }
 
-/// What a problem means for a payment.
+/// What a problem means for a payment, or likewise for a write of keys.
 ///
 /// - `rejected`: no money moved, and that is recorded under the name.
 /// - `conflict`: the name belongs to another request, which may have moved money.
@@ -132,6 +132,26 @@ pub(crate) struct Members {
 impl Problem {
     pub(crate) fn status(&self) -> StatusCode {
         StatusCode::from_u16(self.0.status).expect("kinds have valid statuses")
+    }
+
+    pub(crate) fn is(&self, kind: &ProblemType) -> bool {
+        self.0.code == kind.code
+    }
+
+    /// Replaces the advice for payments with that for keys.
+    pub(crate) fn about_keys(mut self) -> Problem {
+        if let Some(cause) = self.0.detail.strip_suffix(kinds::UNAVAILABLE.advice) {
+            self.0.detail = [cause, kinds::KEY_UNAVAILABLE.advice].concat();
+        }
+        self
+    }
+
+    /// Marks a failed write of keys as the outcome of its `Idempotency-Key`.
+    pub(crate) fn recorded(mut self) -> Problem {
+        self.0.outcome = ProblemOutcome::Rejected;
+        self.0.is_final = true;
+        self.0.detail += " Another attempt needs a new Idempotency-Key.";
+        self
     }
 
     /// Where a body is wrong, and how, for a command that has read it from a file.
