@@ -328,7 +328,7 @@ fn a_name_has_one_outcome(caller @ BlockingBooks { cluster, books }: &BlockingBo
     };
     let guarded = |check| Payment {
         conditions: vec![Check::Committed(parse("order")), check],
-        writes: vec![Write::Put(Put { key: key.clone(), value: value.clone() })],
+        writes: vec![Write::Put(Put::new(key.clone(), value.clone()))],
         ..pay("alice bob 1.00")
     };
     caller.expect("if-1", &guarded(at_least("EUR", "alice", "80.01")), "condition /conditions/1");

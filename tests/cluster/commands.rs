@@ -154,7 +154,7 @@ fn refuses_invalid_list_requests(up: &DetachedCluster) {
         ("account statement ~1 --ledger 1 --since 2026-11-02 --until 2026-11-01", 2, "before"),
         ("log all --txn dead", 1, "is not in these logs"),
         ("log n1 --from 1000000", 1, "no log has entries from slot 1000000 on"),
-        ("kv scan b/2 --to b/1", 2, "the range is empty"),
+        ("kv list b/2 --to b/1", 2, "the range is empty"),
     ] {
         let output = up.run(&format!("{line} --output json"));
         let printed = text(&output.stderr);

@@ -282,7 +282,7 @@ fn large_deletions_do_not_spend_the_reserve_of_a_full_disk() {
         let transaction = Transaction::new(TransferId(id), Vec::new(), vec![operation]);
         cluster.client.transact(&transaction, Some(deadline)).await.status
     };
-    let put = |id| send(id, Operation::Put(Put { key: key.clone(), value: Value::from(1) }), 10 * TIMEOUT);
+    let put = |id| send(id, Operation::Put(Put::new(key.clone(), Value::from(1))), 10 * TIMEOUT);
     cluster.block_on(async {
         tokio::select! {
             biased;

@@ -156,7 +156,7 @@ fn escapes_text_in_files_and_output(cluster: &TestCluster) {
         (0, "account statement shop --ledger EUR".to_owned()),
         (0, "txn show paid-2".to_owned()),
         (0, "txn show held-2 --output json".to_owned()),
-        (0, "kv scan k/".to_owned()),
+        (0, "kv list k/".to_owned()),
         (0, "log all".to_owned()),
         (0, format!("backup b{hostile} --create")),
         (2, format!("balance 1 --level {hostile}")),

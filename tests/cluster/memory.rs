@@ -83,7 +83,7 @@ fn key(number: u128) -> Key {
 }
 
 fn put<const BYTES: usize>(number: u128) -> Operation {
-    Operation::Put(Put { key: key(number), value: Value::new(vec![b'x'; BYTES]).unwrap() })
+    Operation::Put(Put::new(key(number), Value::new(vec![b'x'; BYTES]).unwrap()))
 }
 
 fn account(number: u128) -> Operation {

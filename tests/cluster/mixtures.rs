@@ -154,7 +154,7 @@ fn view(cluster: &mut TestCluster, group: GroupId) -> ReplicaView {
         let OperatorAnswer::Keys(page) = cluster.ask(node, group.0, OperatorCall::Keys(call)) else {
             panic!("{node} does not tell its keys");
         };
-        keys.extend(page.rows);
+        keys.extend(page.rows.into_iter().map(|(key, entry)| (key, entry.value)));
         next = page.next.map(|(shard, key)| (shard, Some(key)));
     }
     ReplicaView {
@@ -183,7 +183,7 @@ async fn run_client(client: Client, shared: Arc<Shared>, mut rng: Rng) {
 
 async fn set(client: &Client, shared: &Shared, rng: &mut Rng) {
     let value = Value::from(shared.next.fetch_add(1, Ordering::SeqCst) as i64);
-    let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: value.clone() });
+    let put = |key: &Key| Operation::Put(Put::new(key.clone(), value.clone()));
     let transaction = new_transaction(rng, shared.keys.iter().map(put).collect());
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::Committed, "{transaction:?}");
@@ -212,11 +212,11 @@ async fn link(client: &Client, shared: &Shared, rng: &mut Rng) {
     let gets: Vec<Operation> = shared.chain.iter().cloned().map(Operation::Get).collect();
     let replies = client.query(&gets, None).await.unwrap();
     assert!(replies.iter().all(|reply| *reply == replies[0]), "a mixture: {replies:?}");
-    let Reply::Value(value) = &replies[0] else { panic!("{replies:?}") };
+    let Reply::Value(entry) = &replies[0] else { panic!("{replies:?}") };
     let key = shared.chain[rng.below(shared.chain.len() as u64) as usize].clone();
-    let condition = Condition::Is(KeyCondition { key, value: value.clone() });
+    let condition = Condition::Is(KeyCondition { key, value: entry.as_ref().map(|entry| entry.value.clone()) });
     let token = Value::new(rng.next_u64().to_be_bytes()[..TOKEN_BYTES].to_vec()).unwrap();
-    let put = |key: &Key| Operation::Put(Put { key: key.clone(), value: token.clone() });
+    let put = |key: &Key| Operation::Put(Put::new(key.clone(), token.clone()));
     let operations = shared.chain.iter().map(put).collect();
     let transaction = Transaction { conditions: vec![condition], ..new_transaction(rng, operations) };
     let done = client.transact(&transaction, None).await;

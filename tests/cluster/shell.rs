@@ -89,6 +89,7 @@ fn errors(cluster: &TestCluster, home: &ScratchDir) {
         ("frobnicate", 2, "line 2: error: unrecognized subcommand 'frobnicate'"),
         ("kv put 'a", 2, "line 2: error: missing closing quote '"),
         ("kv put a", 2, "line 2: error: the following required arguments"),
+        ("kv put a -", 2, "line 2: error: the shell cannot read a value from standard input"),
         ("shell", 2, "line 2: error: this is already a shell"),
         ("transfer 1 3001 1000000", 1, "line 2: error: ended with exit status 1"),
         ("kv get no/such/key", 1, "line 2: error: key no/such/key does not exist"),

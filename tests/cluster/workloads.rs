@@ -227,8 +227,8 @@ async fn sum_branches(client: &Client, branches: &tpcb::Settings) -> tpcb::Sums 
             let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
             let replies = client.query(&[scan], None).await.unwrap();
             let Reply::Rows(page) = &replies[0] else { panic!("{replies:?}") };
-            for (key, value) in &page.rows {
-                sums.add(key, value).unwrap();
+            for (key, entry) in &page.rows {
+                sums.add(key, &entry.value).unwrap();
             }
             next = page.next.clone();
         }

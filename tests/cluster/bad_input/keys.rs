@@ -22,7 +22,7 @@ fn value(text: impl Into<String>) -> Value {
 }
 
 fn put(name: &str, text: &str) -> Operation {
-    Operation::Put(Put { key: key(name), value: value(text) })
+    Operation::Put(Put::new(key(name), value(text)))
 }
 
 fn get(name: &str) -> Operation {
@@ -64,7 +64,8 @@ impl TestCluster {
     #[track_caller]
     fn holds(&self, name: &str, expected: Option<&str>) {
         let replies = self.block_on(self.client.query(&[get(name)], Some(TIMEOUT))).unwrap();
-        assert_eq!(replies, [Reply::Value(expected.map(value))], "{name}");
+        let [Reply::Value(entry)] = &replies[..] else { panic!("{name}: {replies:?}") };
+        assert_eq!(entry.as_ref().map(|entry| &entry.value), expected.map(value).as_ref(), "{name}");
     }
 
     /// A connection to the leader of the group that owns a key, and the group.
@@ -119,8 +120,7 @@ fn keys_and_values_at_their_limits_are_kept_and_one_byte_more_is_refused() {
         [&[0xc6, 0, 4, 0, 1][..], large.as_bytes(), b"v"].concat()
     });
     assert_eq!(connection.expect_refused(group, raw(bad)), RefusalReason::Malformed);
-    let append =
-        |id, text: &str| new_transaction(id, vec![Operation::Append(Put { key: key("large"), value: value(text) })]);
+    let append = |id, text: &str| new_transaction(id, vec![Operation::Append(Put::new(key("large"), value(text)))]);
     cluster.rejects(&append(5, "v"), Reason::TooLarge);
     assert_eq!(cluster.commits(&append(6, "")), [Reply::Length(VALUE_LIMIT as u64)]);
     cluster.holds("large", Some(&large));
@@ -223,7 +223,9 @@ fn small_transactions_across_groups_are_refused_together_beyond_their_limits() {
         let response = connection.call(1, whole(valid));
         // On a busy machine, some results follow later.
         let late = response.waiting_indexes().len();
-        assert!(matches!(&response, Response::Transactions(done) if done.items.len() == late), "{response:?}");
+        let Response::Transactions(done) = &response else { panic!("{response:?}") };
+        let key_writes = done.items.iter().filter(|item| item.done.revision.is_some() && !item.done.replayed).count();
+        assert_eq!(done.items.len(), late + key_writes, "{response:?}");
         for _ in 0..late {
             let received = connection.receive();
             let Received::Answer(_, Response::Late(item)) = received else { panic!("{received:?}") };
@@ -339,9 +341,6 @@ fn transactions_that_contradict_themselves_are_malformed() {
         RefusalReason::Malformed,
         "a scan over what is placed apart"
     );
-    let output = cluster.cli(&["kv", "scan", "a/1", "--to", "b/1"]);
-    assert_eq!(output.status.code(), Some(2), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("share the part before the first `/`"), "{output:?}");
     // Different content under a known id.
     cluster.commits(&new_transaction(50, vec![put("a", "1")]));
     cluster.commits(&new_transaction(50, vec![put("a", "1")]));

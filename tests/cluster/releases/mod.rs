@@ -304,6 +304,22 @@ fn the_backups_of_every_release_are_restored() {
 }
 
 #[test]
+fn the_keys_of_a_backup_without_revisions_have_revision_1() {
+    let backups = Release::of("0.4.0").unpack(BACKUPS);
+    let cluster = restore(&backups.path("plain"), &configuration(1, &[&[1], &[1]]));
+    let listed = crate::shell::objects(&cluster.run_cli(0, "kv list --output json"));
+    assert!(listed.iter().all(|row| row["revision"] == "1" && row["expires_at"].is_null()), "{listed:?}");
+    for (key, value) in [("greeting/1", "hello"), ("greeting/2", "hello"), ("count", "2")] {
+        assert!(listed.iter().any(|row| row["key"] == key && row["value"] == value), "{key} is not in {listed:?}");
+    }
+    cluster.run_cli(0, "kv put greeting/1 goodbye --if-revision 1");
+    cluster.assert_cli(1, "kv put greeting/1 again --if-revision 1", "now has the value `goodbye`");
+    cluster.run_cli(0, "kv del greeting/2 --if-revision 1");
+    cluster.assert_cli(1, "kv get greeting/2", "does not exist");
+    cluster.run_cli(0, "cluster audit");
+}
+
+#[test]
 fn the_users_of_every_release_are_restored() {
     Release::each(Release::check_users);
 }
