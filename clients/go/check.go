@@ -23,10 +23,25 @@ func (w Write) MarshalJSON() ([]byte, error) {
 	}{plain(w), w.Add})
 }
 
+// MarshalJSON sends Add, even if it is 0, unless the write has another operation.
+func (w KeyWrite) MarshalJSON() ([]byte, error) {
+	type plain KeyWrite
+	if w.Put != nil || w.Append != nil || w.Delete != nil || w.Swap != "" {
+		return json.Marshal(plain(w))
+	}
+	return json.Marshal(struct {
+		plain
+		Add int64 `json:"add"`
+	}{plain(w), w.Add})
+}
+
 // encode returns a request's body, or nil if it has none.
 func encode(body any, query url.Values) ([]byte, error) {
 	if err := check(reflect.ValueOf(query)); err != nil || body == nil {
 		return nil, err
+	}
+	if value, is := body.([]byte); is {
+		return value, nil
 	}
 	if err := check(reflect.ValueOf(body)); err != nil {
 		return nil, err

@@ -39,7 +39,7 @@ type Config struct {
 	// AttemptTimeout limits a call's first attempt. It doubles after an attempt that was too slow. The default is 6 s.
 	AttemptTimeout time.Duration
 	// Concurrency is the most attempts in progress at once; further calls wait. Retries for a group that is down
-	// may have a quarter as many in addition, and so may streams and reports together. The default is 128.
+	// may have a quarter as many in addition, and so may streams, watches and reports together. The default is 128.
 	Concurrency int
 	// Transport sends the requests, for example with your own certificate authorities. It must not retry.
 	Transport http.RoundTripper

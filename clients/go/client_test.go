@@ -104,6 +104,10 @@ func fake(t *testing.T, config Config, responses []response) (*Client, func() []
 			mutex.Lock()
 			seen = append(seen, received{r, string(body)})
 			given = responses[min(len(seen), len(responses))-1]
+			if given.Fault == "echo" {
+				// A lock's value is random, so only its first request tells it.
+				given.Body = []byte(seen[0].body)
+			}
 			mutex.Unlock()
 		}
 		if given.Headers == nil {
@@ -435,8 +439,14 @@ func TestAClosingGetsAllOfItsTimeAndAfterALostResponseOnlyALaterClosingSettlesIt
 }
 
 func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
-	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
+	c, seen := fake(t, Config{}, []response{value(`{"id":"x","outcome":"committed"}`, 1)})
 	ctx := t.Context()
+	c.Keys().Get(ctx, "x")
+	c.Keys().Put(ctx, "x", nil, PutOptions{})
+	c.Keys().Delete(ctx, "x", DeleteOptions{})
+	c.Keys().Transact(ctx, KeyTransaction{})
+	for range c.Keys().List(ctx, "x") {
+	}
 	c.Pay(ctx, "x", payment)
 	c.Capture(ctx, "x", "x", AmountsRequest{Full: true})
 	c.Release(ctx, "x", "x", TransactionRequest{})

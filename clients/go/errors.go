@@ -8,6 +8,7 @@ import (
 // Every error of a call matches exactly one of these with [errors.Is].
 var (
 	// ErrRejected is final: no money moved, and none ever will under this name. Another attempt needs a new name.
+	// For keys, it means that nothing was written.
 	ErrRejected = errors.New("rejected")
 	// ErrConflict means that the name belongs to another request, which may have moved money. Find out why before you
 	// take a new name.
@@ -20,6 +21,9 @@ var (
 	ErrNotFinal = errors.New("not final")
 	// ErrAlreadyCommitted comes from [Client.Cancel]: the name has committed, and nothing was undone.
 	ErrAlreadyCommitted = errors.New("already committed")
+	// ErrResultLost means that a write of keys took effect, once, but its response was lost, and so is its sum or
+	// revision. Do not repeat it.
+	ErrResultLost = errors.New("result lost")
 	// ErrKeysTrimmed comes from a [ChangeStream]: the changes of keys after the cursor are no longer kept. Scan the
 	// keys again, or continue without them.
 	ErrKeysTrimmed = errors.New("keys trimmed")

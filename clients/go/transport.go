@@ -53,14 +53,24 @@ type request struct {
 	method string
 	path   route
 	query  url.Values
-	body   any
-	name   string
+	header map[string]string
+	// body is sent as it is if it is a []byte, and otherwise as JSON.
+	body any
+	// name is that of a payment, and idempotencyKey that of a write of keys.
+	name, idempotencyKey string
 	// writes says whether the request can change anything.
 	writes bool
 	// polls says whether the node holds it until there is something new.
 	polls bool
 	// isLong says whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time.
 	isLong bool
+	// needsWatch says that a page of keys without that cursor counts as no response.
+	needsWatch bool
+}
+
+// decoder is a result that reads a successful response itself. If it fails, the attempt counts as unanswered.
+type decoder interface {
+	decode(r request, header http.Header, body []byte) error
 }
 
 // answer is a node's response.
@@ -109,7 +119,8 @@ func fetch[T any](ctx context.Context, client *Client, r request) (*T, error) {
 	return result, err
 }
 
-// send repeats a request until a node answers it or the time is up. T is the type of its JSON, or []byte for CSV.
+// send repeats a request until a node answers it or the time is up. T is the type of its JSON, []byte for CSV,
+// or a decoder.
 func send[T any](c *call, r request) (*T, http.Header, error) {
 	if r.path.err != nil {
 		return nil, nil, r.path.err
@@ -219,6 +230,8 @@ func (c *call) giveUp(r request, problem *Problem, err error) *Error {
 	}
 	if r.name != "" {
 		e.detail = fmt.Sprintf("money may have moved: repeat the call with the name %s, or cancel it; %s", r.name, e.detail)
+	} else if r.idempotencyKey != "" {
+		e.detail = fmt.Sprintf("the write may have taken effect: repeat it only with the idempotency key %s; %s", r.idempotencyKey, e.detail)
 	}
 	if c.ctx.Err() != nil {
 		e.causes = append(e.causes, c.ctx.Err())
@@ -238,12 +251,16 @@ func (c *call) pause(asked time.Duration) bool {
 	if deadline, _ := c.ctx.Deadline(); wait >= time.Until(deadline) {
 		return false
 	}
+	return sleep(c.ctx, wait)
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, wait time.Duration) bool {
 	select {
 	case <-time.After(wait):
-		return true
-	case <-c.ctx.Done():
-		return false
+	case <-ctx.Done():
 	}
+	return ctx.Err() == nil
 }
 
 // try makes one attempt.
@@ -296,7 +313,16 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 	if r.name != "" {
 		out.Header.Set("Idempotency-Key", r.name)
 	}
-	if body != nil {
+	if r.idempotencyKey != "" {
+		// Under the canonical spelling, net/http would silently resend a request without a body, such as a deletion.
+		out.Header["idempotency-key"] = []string{r.idempotencyKey}
+	}
+	for name, value := range r.header {
+		out.Header.Set(name, value)
+	}
+	if _, isValue := r.body.([]byte); isValue {
+		out.Header.Set("Content-Type", "application/octet-stream")
+	} else if body != nil {
 		out.Header.Set("Content-Type", "application/json")
 	}
 	response, err := c.client.http.Do(out)
@@ -331,6 +357,9 @@ func (c *call) read(r request, response *http.Response, result any) (*Problem, e
 			return nil, errors.New("an unexpected body")
 		}
 		return &problem, nil
+	}
+	if own, is := result.(decoder); is {
+		return nil, own.decode(r, response.Header, text)
 	}
 	if csv, is := result.(*[]byte); is {
 		*csv = text

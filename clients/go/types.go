@@ -255,7 +255,9 @@ type Change struct {
 	Debit string `json:"debit,omitzero"`
 	// The date for which a transfer counts, if its request gave one.
 	EffectiveAt time.Time `json:"effective_at,omitzero"`
-	// When a hold expires, if it does.
+	// For `key_deleted`: `true` if the key has expired.
+	Expired bool `json:"expired,omitzero"`
+	// When a hold or a key expires, if it does.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	// For a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
 	// `history`.
@@ -279,6 +281,8 @@ type Change struct {
 	PreviousOverdraftLimit string `json:"previous_overdraft_limit,omitzero"`
 	// Why it was rejected.
 	Reason string `json:"reason,omitzero"`
+	// The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater.
+	Revision string `json:"revision,omitzero"`
 	// For `ledger_defined`: the number of digits after the point.
 	Scale int `json:"scale,omitzero"`
 	// For `ledger_updated`: `chart`, `time_zone`, or `closing` if a closing was accepted.
@@ -568,7 +572,7 @@ type CodeSums struct {
 
 // A condition, in one of three forms:
 //   - on an account: `ledger`, `account`, optionally `of`, and either `at_least` or `at_most`;
-//   - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals` and `exists`;
+//   - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals`, `exists` and `revision`;
 //   - on another transaction: `committed`.
 type Condition struct {
 	// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
@@ -592,6 +596,8 @@ type Condition struct {
 	// The key has another value, or none.
 	NotEquals *string `json:"not_equals,omitzero"`
 	Of        Measure `json:"of,omitzero"`
+	// The key exists, and has this revision. Renewing a lock changes its revision, so require a lock with `equals`.
+	Revision string `json:"revision,omitzero"`
 }
 
 // An account that a transaction has created, or found.
@@ -851,6 +857,47 @@ type InDoubtTransaction struct {
 	WaitsFor []string `json:"waits_for"`
 }
 
+// A condition on a key: one of `equals`, `not_equals`, `exists` and `revision`.
+type KeyCondition struct {
+	// The key has this value.
+	Equals *string `json:"equals,omitzero"`
+	// The key has a value, or has none.
+	Exists *bool `json:"exists,omitzero"`
+	// Whether key and value are written in hexadecimal digits.
+	Hex bool `json:"hex,omitzero"`
+	// 1 to 1,024 bytes.
+	Key string `json:"key"`
+	// The key has another value, or none.
+	NotEquals *string `json:"not_equals,omitzero"`
+	// The key exists, and has this revision.
+	Revision string `json:"revision,omitzero"`
+}
+
+// The result of a deletion.
+type KeyDeleteResult struct {
+	// Whether the key existed.
+	Deleted bool `json:"deleted"`
+	// The revision of the deletion, if the key existed.
+	Revision string `json:"revision,omitzero"`
+}
+
+// A page of a list of keys, or the next changes of a watch.
+type KeyPage struct {
+	// Of a list: the keys, sorted by their bytes. Of a watch: the changes of whole transactions, oldest first.
+	Data []KeyValue `json:"data"`
+	// The `cursor` of the next page; null after the last one, and in a watch.
+	Next string `json:"next"`
+	// The `watch` that returns all later changes. A watch has it, and so does the first page of a list, unless its
+	// prefix has a `/` and another group does not respond.
+	Watch string `json:"watch,omitzero"`
+}
+
+// A committed put.
+type KeyPutResult struct {
+	// The key's new revision. It is only missing in a retry of a put from before the cluster was restored.
+	Revision string `json:"revision,omitzero"`
+}
+
 // A key to read.
 type KeyRead struct {
 	// Whether the key, and the response, are in hexadecimal digits.
@@ -859,14 +906,70 @@ type KeyRead struct {
 	Key string `json:"key"`
 }
 
-// A key with its value.
+// A transaction on keys in any groups. All of it takes effect, or none.
+type KeyTransaction struct {
+	// Conditions that must all hold before the transaction.
+	Conditions []KeyCondition `json:"conditions,omitzero"`
+	// Keys to read as they are before the transaction.
+	Reads []KeyRead `json:"reads,omitzero"`
+	// Changes, which take effect in this order.
+	Writes []KeyWrite `json:"writes,omitzero"`
+}
+
+// A committed transaction on keys. The cluster does not store `results` and `reads`, so a retry may lack both.
+type KeyTransactionResult struct {
+	// One for each read.
+	Reads []KeyValue `json:"reads,omitzero"`
+	// One for each write.
+	Results []KeyWriteResult `json:"results,omitzero"`
+	// The revision of all keys that it has written; missing if it has no writes.
+	Revision string `json:"revision,omitzero"`
+}
+
+// A key with its value, or a change of it.
 type KeyValue struct {
+	// In a watch: `true` if the key was deleted, or has expired.
+	Deleted bool `json:"deleted,omitzero"`
+	// In a watch: `true` if the key has expired.
+	Expired bool `json:"expired,omitzero"`
+	// When the key expires, if it does. It may vanish a little later.
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	// `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8.
 	Hex bool `json:"hex,omitzero"`
 	// The key.
 	Key string `json:"key"`
+	// The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater.
+	Revision string `json:"revision,omitzero"`
 	// Missing if the key does not exist.
 	Value *string `json:"value,omitzero"`
+}
+
+// A change to a key: one of `put`, `append`, `add`, `swap` and `delete`. Only a put changes the key's expiry.
+type KeyWrite struct {
+	// Adds to the whole number in the value; a missing key counts as 0.
+	Add int64 `json:"add,omitzero"`
+	// Appends to the value.
+	Append *string `json:"append,omitzero"`
+	// `true` deletes the key.
+	Delete *bool `json:"delete,omitzero"`
+	// Whether keys and value are written in hexadecimal digits.
+	Hex bool `json:"hex,omitzero"`
+	// 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together.
+	Key string `json:"key"`
+	// Sets the value, of at most 256 KiB.
+	Put *string `json:"put,omitzero"`
+	// Exchanges the value with that of this other key. The transaction must not write either key otherwise.
+	Swap string `json:"swap,omitzero"`
+	// For a put: the seconds after which the key expires. Without them it never does, even if it had an expiry before.
+	Ttl float64 `json:"ttl,omitzero"`
+}
+
+// The result of a write. It is empty except for `add` and `append`.
+type KeyWriteResult struct {
+	// After `append`: the new length of the value in bytes.
+	Length int64 `json:"length,omitzero"`
+	// After `add`: the new number. It has 64 bits, so it is a string.
+	Number string `json:"number,omitzero"`
 }
 
 // A ledger: a currency, or another unit.
@@ -1019,7 +1122,7 @@ type Problem struct {
 	Type string `json:"type"`
 }
 
-// What a problem means for a payment.
+// What a problem means for a payment, or likewise for a write of keys.
 //   - `rejected`: no money moved, and that is recorded under the name.
 //   - `conflict`: the name belongs to another request, which may have moved money.
 //   - `refused`: this request had no effect, and left the name free. An earlier one may have committed.

@@ -60,6 +60,7 @@ PAGES = {
     "docs/recipes/currency-exchange.md": "python",
     "docs/recipes/marketplace.md#handle-orders": "ts",
     "docs/guides/http.md#migrate-from-an-old-ledger": "python",
+    "docs/guides/keys.md": "python",
     "docs/recipes/month-end.md": "sh",
     "docs/recipes/marketplace.md#track-stock": "go",
     "docs/guides/reports.md#search-for-payments docs/guides/changes.md#notify-customers": "sh",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import random
@@ -9,19 +10,27 @@ import re
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import drachma
+from drachma.books import Leg, Receipt
+
 ROOT = Path(__file__).resolve().parents[3]
 BINARY = Path(os.environ.get("DRACHMA_BIN", ROOT / "target/debug/drachma")).absolute()
 for variable in [name for name in os.environ if name.startswith("DRACHMA_")]:
     del os.environ[variable]
+
+LEGS = [Leg("EUR", "a", "b", "1.00")]
 
 Json = dict[str, Any]
 
@@ -78,6 +87,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 class Seen:
     """A request that the fake node has received."""
 
+    method: str
     path: str
     headers: dict[str, str]
     body: Any
@@ -114,7 +124,8 @@ class Handler(BaseHTTPRequestHandler):
         if self.path.startswith("/hung"):
             given = {"fault": "silence"}
         elif not self.path.endswith("/health"):
-            seen = Seen(self.path, dict(self.headers), json.loads(content or "null"), self.client_address[1])
+            sent = json.loads(content) if self.headers["Content-Type"] == "application/json" else content
+            seen = Seen(self.command, self.path, dict(self.headers), sent, self.client_address[1])
             self.server.seen.append(seen)
             given = self.server.respond(seen)
         if fault := given.get("fault"):
@@ -138,6 +149,12 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.do_GET()
 
+    def do_PUT(self) -> None:
+        self.do_GET()
+
+    def do_DELETE(self) -> None:
+        self.do_GET()
+
 
 @pytest.fixture
 def fake() -> Iterator[Fake]:
@@ -145,3 +162,42 @@ def fake() -> Iterator[Fake]:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         yield server
         server.shutdown()
+
+
+class Either:
+    """One of the two clients. Each blocking call gets a thread."""
+
+    def __init__(self, is_blocking: bool, threads: ThreadPoolExecutor, urls: list[str], **options: Any) -> None:
+        kind = drachma.Client if is_blocking else drachma.AsyncClient
+        options.setdefault("attempt_timeout", 30)
+        self.client: Any = kind(urls, "drm_secret\n", **options)
+        self.is_blocking, self.threads = is_blocking, threads
+
+    def start(self, method: Any, *arguments: object, **keywords: object) -> asyncio.Future[Any]:
+        call = partial(method, *arguments, **keywords)
+        return asyncio.wrap_future(self.threads.submit(call)) if self.is_blocking else asyncio.create_task(call())
+
+    def pay(self, name: str = "k", timeout: float | None = None) -> asyncio.Future[Receipt]:
+        return self.start(self.client.books.pay, name, LEGS, timeout=timeout)
+
+    async def __aenter__(self) -> Either:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.start(self.client.close)
+
+
+Connect = Callable[..., Either]
+
+
+@pytest.fixture(params=["asyncio", "blocking"])
+def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
+    with ThreadPoolExecutor(500) as threads:
+        yield partial(Either, request.param == "blocking", threads)
+
+
+async def arrival(fake: Fake, count: int) -> None:
+    deadline = time.monotonic() + 60
+    while len(fake.seen) < count:
+        assert time.monotonic() < deadline
+        await asyncio.sleep(0.005)

@@ -18,6 +18,7 @@ from conftest import ROOT, Fake
 from drachma.books import BlockingBooks, Books, Hold, Leg, Payment, PaymentRejected, Refused, Update, with_home
 from drachma.changes import AsyncChangeStream, ChangeStream
 from drachma.events import AsyncEventStream, EventStream
+from drachma.keys import AsyncLock, BlockingKeys, Keys, Lock
 
 HOMES = json.loads((ROOT / "clients/tests/names.json").read_text())
 
@@ -52,6 +53,7 @@ def paying(amount: Any) -> Callable[[Any], object]:
         lambda books: books.pay("k", [("EUR", "a", "b", "1.00")]),
         lambda books: books.pay("k", conditions=[drachma.Put("k", "v")]),
         lambda books: books.pay("k", writes=[drachma.Put("k", 7)]),  # type: ignore[arg-type]
+        lambda books: books.pay("k", writes=[drachma.Put("k", "v", ttl=10)]),
         lambda books: books.pay("k", metadata={"a": object()}),
         lambda books: books.pay("k", timeout=0),
         lambda books: books.read(keys="ab"),
@@ -144,7 +146,9 @@ def test_both_clients_have_the_same_calls() -> None:
     for pair in [
         (drachma.Client, drachma.AsyncClient),
         (BlockingBooks, Books),
+        (BlockingKeys, Keys),
         (ChangeStream, AsyncChangeStream),
+        (Lock, AsyncLock),
         (EventStream, AsyncEventStream),
     ]:
         one, other = ({name for name in dir(kind) if name[0] != "_"} for kind in pair)

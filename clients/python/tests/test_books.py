@@ -242,3 +242,29 @@ async def test_members_of_an_enum_are_their_values_and_a_generator_is_a_batch(bo
         await books.cancel(Name.PAYMENT)
     assert [it.name async for it in books.transactions(ledger="CHF", account=Name.ACCOUNT)] == ["enum-1"]
     assert with_home(Name.PAYMENT, 756, Name.ACCOUNT) == "enum-1@756:enum-fees"
+
+
+async def test_a_decimal_may_have_zeros_beyond_the_scale(books: Books) -> None:
+    await books.define("ISK", scale=0)
+    await books.create("ISK", "bank", rule="none")
+    await books.create("ISK", "zeros")
+    await books.create("CHF", "zeros")
+
+    def leg(ledger: str, amount: str) -> Leg:
+        return Leg(ledger, "bank", "zeros", Decimal(amount))
+
+    mixed = [leg("CHF", "40.0000"), leg("ISK", "40.0"), leg("CHF", "1.500"), leg("ISK", "100.00")]
+    bound = Bound("ISK", "zeros", at_most=Decimal("0.00"))
+    assert await told(books.pay("zeros-1", mixed, conditions=[bound])) == "40.00 40 1.50 100"
+    refund = [Decimal("2.000")] * 2 + [Decimal("0.500"), Decimal("3.0")]
+    assert await told(books.reverse("zeros-2", "zeros-1", refund)) == "2.00 2 0.50 3"
+    limit = await books.pay("zeros-3", update=[Update("ISK", "zeros", overdraft_limit=Decimal("7.0"))])
+    assert limit.updated[0].overdraft_limit == 7
+    assert [it.name async for it in books.transactions(ledger="ISK", amount=Decimal("100.0"))] == ["zeros-1"]
+
+    amounts = ["5.0", "6", "5.50"]
+    results = await books.batch([Payment(f"zeros-batch-{it}", [leg("ISK", it)]) for it in amounts])
+    paid = [str(it.transfers[0].amount) if isinstance(it, Receipt) else it.code for it in results]
+    assert paid == ["5", "6", "invalid_amount"]
+    for lossy in [leg("ISK", "40.5"), leg("CHF", "1.505"), leg("CHF", "40"), Leg("ISK", "bank", "zeros", "40.0")]:
+        assert await told(books.pay("zeros-4", [lossy])) == "refused invalid_amount"

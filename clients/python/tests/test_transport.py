@@ -7,66 +7,22 @@ import json
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from itertools import islice
-from typing import Any
 
 import pytest
 
 import drachma
-from conftest import ROOT, Fake, Json, Seen
-from drachma.books import Conflict, Leg, Payment, PaymentRejected, Receipt, Refused, Report
+from conftest import LEGS, ROOT, Connect, Fake, Json, Seen, arrival
+from drachma.books import Conflict, Payment, PaymentRejected, Refused, Report
 from drachma.changes import Change, CursorDiverged, KeysTrimmed, StreamRefused
 
 RULES = json.loads((ROOT / "clients/tests/retries.json").read_text())
 RESPONSES: dict[str, Json] = RULES["responses"]
-LEGS = [Leg("EUR", "a", "b", "1.00")]
 OUTCOMES = {PaymentRejected: "rejected", Conflict: "conflict", Refused: "refused", drachma.Denied: "refused"}
-
-
-class Either:
-    """One of the two clients. Each blocking call gets a thread."""
-
-    def __init__(self, is_blocking: bool, threads: ThreadPoolExecutor, urls: list[str], **options: Any) -> None:
-        kind = drachma.Client if is_blocking else drachma.AsyncClient
-        options.setdefault("attempt_timeout", 30)
-        self.client: Any = kind(urls, "drm_secret\n", **options)
-        self.is_blocking, self.threads = is_blocking, threads
-
-    def start(self, method: Any, *arguments: object, **keywords: object) -> asyncio.Future[Any]:
-        call = partial(method, *arguments, **keywords)
-        return asyncio.wrap_future(self.threads.submit(call)) if self.is_blocking else asyncio.create_task(call())
-
-    def pay(self, name: str = "k", timeout: float | None = None) -> asyncio.Future[Receipt]:
-        return self.start(self.client.books.pay, name, LEGS, timeout=timeout)
-
-    async def __aenter__(self) -> Either:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.start(self.client.close)
-
-
-Connect = Callable[..., Either]
-
-
-@pytest.fixture(params=["asyncio", "blocking"])
-def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    with ThreadPoolExecutor(500) as threads:
-        yield partial(Either, request.param == "blocking", threads)
 
 
 def committed(seen: Seen) -> Json:
     return {"status": 201, "body": {"id": seen.headers["Idempotency-Key"], "outcome": "committed"}}
-
-
-async def arrival(fake: Fake, count: int) -> None:
-    deadline = time.monotonic() + 60
-    while len(fake.seen) < count:
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.005)
 
 
 @pytest.mark.parametrize("scenario", RULES["scenarios"], ids=lambda it: it["name"])

@@ -4,9 +4,11 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"log"
 	"maps"
 	"os"
@@ -20,6 +22,7 @@ import (
 )
 
 type line struct {
+	keyLine
 	URLs                 []string
 	Token, Call, Key, Of string
 	Ledger               string
@@ -253,7 +256,138 @@ func answer(client *drachma.Client, l line) result {
 	return answer
 }
 
+// keyLine has the members that only test_keys.py sends.
+type keyLine struct {
+	Action, Value, Other, Name, Debit, Credit string
+	TTLMs                                     time.Duration `json:"ttl_ms"`
+	IfRevision                                uint64        `json:"if_revision,string"`
+	IfAbsent                                  bool          `json:"if_absent"`
+	Delta                                     int64
+}
+
+// keySession makes the calls of test_keys.py.
+type keySession struct {
+	nextView func() (drachma.KeyView, error, bool)
+	lock     *drachma.Lock
+}
+
+func keyRow(key string, entry *drachma.KeyEntry) string {
+	if entry == nil {
+		return fmt.Sprintf("%x", key)
+	}
+	return fmt.Sprintf("%x=%x", key, entry.Value)
+}
+
+func (s *keySession) changes(count int) (result, error) {
+	var rows []string
+	for len(rows) < count {
+		view, err, _ := s.nextView()
+		if err != nil {
+			return nil, err
+		}
+		for _, it := range view.Changes {
+			rows = append(rows, keyRow(it.Key, it.Entry))
+		}
+	}
+	return result{"rows": rows}, nil
+}
+
+func transact(ctx context.Context, keys drachma.Keys, l line) (result, error) {
+	done, err := keys.Transact(ctx, drachma.KeyTransaction{
+		Conditions: []drachma.KeyCondition{{Key: l.Key, Revision: fmt.Sprint(l.IfRevision), Hex: true}},
+		Writes:     []drachma.KeyWrite{{Key: l.Key, Append: &l.Value, Hex: true}, {Key: l.Other, Add: 2, Hex: true}},
+		Reads:      []drachma.KeyRead{{Key: l.Key, Hex: true}, {Key: l.Other, Hex: true}},
+	})
+	if err != nil {
+		return nil, err
+	}
+	reads := make([]any, len(done.Reads))
+	for index, it := range done.Reads {
+		if it != nil {
+			reads[index] = hex.EncodeToString(it.Value)
+		}
+	}
+	return result{"revision": fmt.Sprint(done.Revision), "results": done.Results, "reads": reads}, nil
+}
+
+func (s *keySession) call(client *drachma.Client, l line) (result, error) {
+	bytes, _ := hex.DecodeString(l.Key)
+	value, _ := hex.DecodeString(l.Value)
+	ctx, keys, key, ttl := context.Background(), client.Keys(), string(bytes), l.TTLMs*time.Millisecond
+	switch l.Action {
+	case "get":
+		it, err := keys.Get(ctx, key)
+		if it == nil {
+			return result{}, err
+		}
+		return result{"value": hex.EncodeToString(it.Value), "revision": fmt.Sprint(it.Revision), "expires": !it.ExpiresAt.IsZero()}, nil
+	case "put":
+		revision, err := keys.Put(ctx, key, value, drachma.PutOptions{TTL: ttl, IfRevision: l.IfRevision, IfAbsent: l.IfAbsent})
+		return result{"revision": fmt.Sprint(revision)}, err
+	case "delete":
+		_, err := keys.Delete(ctx, key, drachma.DeleteOptions{IfRevision: l.IfRevision})
+		return result{}, err
+	case "add":
+		sum, err := keys.Add(ctx, key, l.Delta)
+		return result{"number": fmt.Sprint(sum)}, err
+	case "transact":
+		return transact(ctx, keys, l)
+	case "list":
+		rows := []string{}
+		for it, err := range keys.List(ctx, key) {
+			if err != nil {
+				return nil, err
+			}
+			rows = append(rows, keyRow(it.Key, &it))
+		}
+		return result{"rows": rows}, nil
+	case "watch":
+		s.nextView, _ = iter.Pull2(keys.Watch(ctx, key))
+		return s.changes(1)
+	case "changes":
+		return s.changes(l.Count)
+	case "lock", "try_lock":
+		acquire := keys.Lock
+		if l.Action == "try_lock" {
+			acquire = keys.TryLock
+		}
+		lock, err := acquire(ctx, key, drachma.LockOptions{TTL: ttl, Holder: string(value)})
+		if err != nil {
+			return nil, err
+		}
+		s.lock = lock
+		return result{"token": fmt.Sprint(lock.Token)}, nil
+	case "pay":
+		_, err := client.Pay(ctx, l.Name, drachma.TransactionRequest{
+			Transfers:  []drachma.NewTransfer{{Ledger: "EUR", From: l.Debit, To: l.Credit, Amount: "1.00"}},
+			Conditions: []drachma.Condition{s.lock.Condition()},
+		})
+		return result{}, err
+	case "wait_lost":
+		<-s.lock.Context().Done()
+		return result{}, nil
+	}
+	return result{}, s.lock.Release(ctx)
+}
+
+func (s *keySession) answer(client *drachma.Client, l line) result {
+	answer, err := s.call(client, l)
+	switch isRejected := errors.Is(err, drachma.ErrRejected); {
+	case err == nil:
+		answer["outcome"] = "done"
+		return answer
+	case isRejected && drachma.Code(err) == "precondition_failed":
+		return result{"outcome": "condition_failed"}
+	case isRejected:
+		return result{"outcome": "rejected", "code": drachma.Code(err)}
+	case errors.Is(err, drachma.ErrRefused):
+		return result{"outcome": "refused"}
+	}
+	return result{"outcome": "unknown", "message": err.Error()}
+}
+
 func main() {
+	var session keySession
 	clients, output := map[string]*drachma.Client{}, json.NewEncoder(os.Stdout)
 	running, ended := 0, make(chan result)
 	for lines := json.NewDecoder(os.Stdin); lines.More(); {
@@ -281,6 +415,8 @@ func main() {
 			begun.Wait()
 			running += l.Copies
 			output.Encode(result{})
+		case l.Call == "keys":
+			output.Encode(session.answer(client, l))
 		case l.Call == "join":
 			counts := map[string]int{}
 			for ; running > 0; running-- {

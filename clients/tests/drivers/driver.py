@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -22,6 +23,7 @@ from drachma.books import (
     Refused,
     Update,
 )
+from drachma.keys import ConditionFailed, Entry
 
 Json = dict[str, Any]
 Client = drachma.Client | drachma.AsyncClient
@@ -172,9 +174,82 @@ async def answer(client: Client, line: Json) -> Json:
         return {"outcome": "unknown", "code": error.code, "message": str(error)}
 
 
+class KeySession:
+    """Makes the calls of test_keys.py."""
+
+    watch: Any
+    lock: Any
+
+    async def answer(self, client: Client, line: Json) -> Json:
+        try:
+            return {"outcome": "done"} | await self.call(client, line)
+        except ConditionFailed:
+            return {"outcome": "condition_failed"}
+        except drachma.Rejected as rejected:
+            return {"outcome": "rejected", "code": str(rejected.reason)}
+        except Refused:
+            return {"outcome": "refused"}
+        except drachma.DrachmaError as error:
+            return {"outcome": error.code, "message": str(error)}
+
+    async def call(self, client: Client, line: Json) -> Json:
+        keys, key, value = awaitable(client.keys), bytes.fromhex(line["key"]), bytes.fromhex(line["value"])
+        ttl = line["ttl_ms"] / 1000 if "ttl_ms" in line else None
+        revision = int(line["if_revision"]) if "if_revision" in line else None
+        match line["action"]:
+            case "get":
+                if it := await keys.get(key):
+                    return {"value": it.value.hex(), "revision": str(it.revision), "expires": it.expires_at is not None}
+            case "put":
+                written = await keys.put(key, value, ttl=ttl, if_revision=revision, if_absent="if_absent" in line)
+                return {"revision": str(written)}
+            case "delete":
+                await keys.delete(key, if_revision=revision)
+            case "add":
+                return {"number": str(await keys.add(key, line["delta"]))}
+            case "transact":
+                other = bytes.fromhex(line["other"])
+                conditions, writes = (
+                    [drachma.HasRevision(key, revision)],
+                    [drachma.Append(key, value), drachma.Add(other, 2)],
+                )
+                done = await keys.transact(conditions=conditions, writes=writes, reads=[key, other])
+                reads = [it and it.value.hex() for it in done.reads]
+                return {"revision": str(done.revision), "results": done.results, "reads": reads}
+            case "list":
+                return {"rows": [key_row(it.key, it) for it in await everything(client.keys.list(key))]}
+            case "watch":
+                self.watch = client.keys.watch(key)
+                return {"rows": await self.changes()}
+            case "changes":
+                rows = []
+                while len(rows) < line["count"]:
+                    rows += await self.changes()
+                return {"rows": rows}
+            case "lock" | "try_lock":
+                wait = math.inf if line["action"] == "lock" else 0
+                self.lock = await keys.lock(key, ttl=ttl, holder=value.decode(), wait=wait)
+                return {"token": str(self.lock.token)}
+            case "pay":
+                legs = [Leg("EUR", line["debit"], line["credit"], "1.00")]
+                await awaitable(client.books).pay(line["name"], legs, conditions=[self.lock.condition])
+            case action:
+                await getattr(awaitable(self.lock), action)()
+        return {}
+
+    async def changes(self) -> list[str]:
+        view = await (asyncio.to_thread(next, self.watch) if IS_BLOCKING else anext(self.watch))
+        return [key_row(it.key, it.entry) for it in view.changes]
+
+
+def key_row(key: bytes, entry: Entry | None) -> str:
+    return f"{key.hex()}={entry.value.hex()}" if entry else key.hex()
+
+
 async def main() -> None:
     clients: dict[str, Client] = {}
     running: list[asyncio.Task[Json]] = []
+    session = KeySession()
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
         if line["token"] not in clients:
@@ -184,6 +259,8 @@ async def main() -> None:
         if "copies" in line:
             copies = (line | {"key": f"{line['key']}{index}"} for index in range(line["copies"]))
             running += [asyncio.create_task(answer(client, copy)) for copy in copies]
+        elif line["call"] == "keys":
+            result = await session.answer(client, line)
         elif line["call"] == "join":
             result, running = Counter(it.get("outcome", "") for it in await asyncio.gather(*running)), []
         else:

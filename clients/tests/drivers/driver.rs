@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test driver")]
 
+mod keys;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::iter::once;
@@ -21,6 +23,7 @@ use tokio::task::JoinSet;
 async fn main() {
     let mut clients = HashMap::new();
     let mut running = JoinSet::new();
+    let mut session = keys::Session::default();
     for line in std::io::stdin().lines() {
         let line: Value = serde_json::from_str(&line.unwrap()).unwrap();
         let identity = text(&line["identity"]);
@@ -39,6 +42,8 @@ async fn main() {
                 running.spawn(async move { answer(&books, &line).await });
             }
             println!("{{}}");
+        } else if line["call"] == "keys" {
+            println!("{}", session.answer(books.client(), &line).await);
         } else if line["call"] == "join" {
             let mut counts = HashMap::<String, u32>::new();
             while let Some(result) = running.join_next().await {

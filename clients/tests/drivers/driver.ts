@@ -1,5 +1,6 @@
 // Makes the calls of the tests in clients/tests with the TypeScript client.
 
+import { once } from "node:events";
 import { createInterface } from "node:readline";
 import {
   AlreadyCommittedError,
@@ -7,6 +8,9 @@ import {
   type ChartLine,
   Drachma,
   DrachmaError,
+  type KeyChange,
+  type KeyView,
+  type Lock,
   type Transaction,
 } from "drachma";
 
@@ -43,6 +47,8 @@ interface Line {
 }
 
 const clients = new Map<string, Drachma>();
+const clientOf = (endpoints: string[], token: string) =>
+  clients.getOrInsertComputed(token, () => new Drachma({ endpoints, token }));
 const amounts = (rows: { amount: string }[]) => rows.map((row) => row.amount);
 const moved = (rows: { amount: string; forced?: boolean }[]) => ({
   amounts: amounts(rows),
@@ -65,8 +71,7 @@ async function call({
   from,
   count,
 }: Line): Promise<object> {
-  const drachma = clients.get(token) ?? new Drachma({ endpoints: urls, token });
-  clients.set(token, drachma);
+  const drachma = clientOf(urls, token);
   const options = { timeoutMs: timeout_ms };
   switch (call) {
     case "pay":
@@ -142,12 +147,99 @@ const answer = (line: Line): Promise<{ outcome?: string }> =>
     return { outcome, code: error.code, account: error.problem?.account, message: error.message };
   });
 
+interface KeyLine extends Pick<Line, "urls" | "token" | "key" | "count"> {
+  action: string;
+  value: string;
+  other: string;
+  ttl_ms?: number;
+  if_revision?: string;
+  if_absent?: boolean;
+  delta: number;
+  name: string;
+  debit: string;
+  credit: string;
+}
+
+let watch: AsyncIterator<KeyView, never>;
+let lock: Lock;
+const keyRow = ({ keyBytes, entry }: KeyChange) => keyBytes.toHex() + (entry ? `=${entry.value.toHex()}` : "");
+const changes = async () => (await watch.next()).value.changes.map(keyRow);
+
+/** Makes the calls of test_keys.py. */
+async function callKeys(line: KeyLine): Promise<object | void> {
+  const drachma = clientOf(line.urls, line.token);
+  const [keys, key, value] = [drachma.keys, Uint8Array.fromHex(line.key), Uint8Array.fromHex(line.value)];
+  const condition = line.if_revision ? { ifRevision: BigInt(line.if_revision) } : { ifAbsent: line.if_absent };
+  switch (line.action) {
+    case "get": {
+      const it = await keys.get(key);
+      return it && { value: it.value.toHex(), revision: String(it.revision), expires: it.expiresAt !== undefined };
+    }
+    case "put":
+      return { revision: String(await keys.put(key, value, { ttlMs: line.ttl_ms, ...condition })) };
+    case "delete":
+      return void (await keys.delete(key, condition));
+    case "add":
+      return { number: String(await keys.add(key, line.delta)) };
+    case "transact": {
+      const other = Uint8Array.fromHex(line.other);
+      const { revision, results, reads } = await keys.transact({
+        conditions: [{ key, revision: condition.ifRevision! }],
+        writes: [
+          { key, append: value },
+          { key: other, add: 2 },
+        ],
+        reads: [key, other],
+      });
+      const numbers = results?.map((it) => Number(it.number ?? it.length));
+      return { revision: String(revision), results: numbers, reads: reads?.map((it) => it?.value.toHex()) };
+    }
+    case "list":
+      return { rows: await Array.fromAsync(keys.list(key), (entry) => keyRow({ ...entry, entry })) };
+    case "watch":
+      watch = keys.watch(key)[Symbol.asyncIterator]();
+      return { rows: await changes() };
+    case "changes": {
+      const rows = [];
+      while (rows.length < line.count) rows.push(...(await changes()));
+      return { rows };
+    }
+    case "lock":
+    case "try_lock": {
+      const waitMs = line.action === "lock" ? undefined : 0;
+      lock = await keys.lock(key, { ttlMs: line.ttl_ms!, holder: new TextDecoder().decode(value), waitMs });
+      return { token: String(lock.token) };
+    }
+    case "pay": {
+      const transfers = [{ ledger: "EUR", from: line.debit, to: line.credit, amount: "1.00" }];
+      return void (await drachma.pay(line.name, { transfers, conditions: [lock.condition] }));
+    }
+    case "wait_lost":
+      return void (lock.signal.aborted || (await once(lock.signal, "abort")));
+    default:
+      return lock.release();
+  }
+}
+
+const answerKeys = (line: KeyLine) =>
+  callKeys(line).then(
+    (result) => ({ outcome: "done", ...result }),
+    (error) => {
+      if (!(error instanceof DrachmaError)) throw error;
+      const { outcome, code, message } = error;
+      if (code === "precondition_failed" && outcome === "rejected") return { outcome: "condition_failed" };
+      return outcome === "rejected" ? { outcome, code } : outcome === "refused" ? { outcome } : { outcome, message };
+    },
+  );
+
 const running: ReturnType<typeof answer>[] = [];
 for await (const text of createInterface(process.stdin)) {
   const line = JSON.parse(text);
   if (line.copies) {
     for (let index = 0; index < line.copies; index++) running.push(answer({ ...line, key: line.key + index }));
     console.log("{}");
+  } else if (line.call === "keys") {
+    console.log(JSON.stringify(await answerKeys(line)));
   } else if (line.call === "join") {
     const counts: Record<string, number> = {};
     for (const { outcome = "" } of await Promise.all(running.splice(0))) counts[outcome] = (counts[outcome] ?? 0) + 1;

@@ -3,7 +3,7 @@
 import { RefusedError, errorOf } from "./errors.js";
 import type * as api from "./types.js";
 
-function refuse(rule: string, code = "invalid_request"): never {
+export function refuse(rule: string, code = "invalid_request"): never {
   throw new RefusedError(`${code}: ${rule}`, code);
 }
 
@@ -25,11 +25,14 @@ export function checkForms({ transfers, hold, update }: api.TransactionRequest):
   }
 }
 
-/** The same for a payment of a batch. A refusal names it, as that of a node does. */
-export function checkBatchItem(item: api.BatchItem, index: number): void {
+/**
+ * The same for a payment of a batch. A refusal names it, as that of a node does. Returns a copy for all attempts, made
+ * through JSON because `structuredClone` fails on proxies and loses `toJSON`.
+ */
+export function copyBatchItem(item: api.BatchItem, index: number): api.BatchItem {
   try {
     checkForms(item);
-    JSON.stringify(item, unchanged);
+    return JSON.parse(JSON.stringify(item, unchanged));
   } catch (error) {
     const code = error instanceof RefusedError ? error.code : "invalid_request";
     const cause = (error as Error).message.replace(`${code}: `, "");
@@ -58,7 +61,8 @@ export function pairs(name: string, filter: Record<string, string>): [string, st
 
 /** Returns a value of a body or a query, unless it would arrive as another one. Fits `JSON.stringify`. */
 export function unchanged(name: string, value: unknown): unknown {
-  if (typeof value === "number" && !Number.isSafeInteger(value)) {
+  const isLifetime = name === "ttl" && Number.isFinite(value);
+  if (typeof value === "number" && !Number.isSafeInteger(value) && !isLifetime) {
     refuse(`\`${name}\` cannot be ${value}: numbers are whole and below 2^53, and amounts are strings`);
   }
   if (typeof value === "string" && /\p{Surrogate}/u.test(value)) refuse(`\`${name}\` has half of a surrogate pair`);

@@ -1,8 +1,9 @@
 // The client: one method for each request of the HTTP API.
 
 import { type ChangeStream, type ChangesOptions, type EventStream, type EventsOptions, Stream } from "./changes.js";
-import { checkBatchItem, checkForms, pairs, unchanged, withAmounts } from "./check.js";
+import { checkForms, copyBatchItem, pairs, unchanged, withAmounts } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
+import { Keys } from "./keys.js";
 import { checkName } from "./names.js";
 import { List } from "./list.js";
 import { Call, type CallOptions, type Options, type Request, Transport } from "./transport.js";
@@ -116,11 +117,14 @@ type Query = Record<string, string | number | boolean | Date | Record<string, st
  * Every method retries until it has an answer or its time is up, and throws a `DrachmaError` unless it succeeds.
  */
 export class Drachma {
+  /** Keys, with their transactions, lists, watches and locks. */
+  readonly keys: Keys;
   readonly #transport: Transport;
 
   /** Sends nothing. Throws a `TypeError` if an option is malformed. */
   constructor(options: Options) {
     this.#transport = new Transport(options);
+    this.keys = new Keys(this.#transport);
   }
 
   /**
@@ -174,10 +178,9 @@ export class Drachma {
    * @throws `RefusedError` if the batch is refused as a whole, so that none of it had an effect.
    */
   async batch(transactions: readonly api.BatchItem[], options?: CallOptions): Promise<BatchOutcome[]> {
-    transactions.forEach(checkBatchItem);
+    let open = Array.from(transactions, (item, index) => ({ item: copyBatchItem(item, index), index }));
     const call = new Call(this.#transport, options);
     const outcomes: BatchOutcome[] = [];
-    let open = structuredClone(transactions).map((item, index) => ({ item, index }));
     try {
       while (open.length > 0) {
         const body: api.BatchRequest = { transactions: open.map(({ item }) => item) };
@@ -337,7 +340,7 @@ export class Drachma {
   async statementCsv(ledger: string, name: string, options: Omit<StatementOptions, "limit"> = {}): Promise<string> {
     const { since, until, dates, order } = options;
     const url = `${account(ledger, name)}/entries${query({ since, until, dates, order, format: "csv" })}`;
-    return this.#send({ method: "GET", path: url, csv: true, isLong: true }, options);
+    return this.#send({ method: "GET", path: url, returns: "csv", isLong: true }, options);
   }
 
   /** The changes of an account's freeze, overdraft limit and metadata, and who has made them. */
@@ -448,7 +451,7 @@ function account(ledger: string, name: string): string {
 function report(ledger: string, options: ReportOptions, format?: "csv"): Request {
   const { by, depth, match, line, since, until, dates, balances, recompute } = options;
   const parameters = query({ by, depth, match, line, since, until, dates, balances, recompute, format });
-  return { method: "GET", path: path`/ledgers/${ledger}/report` + parameters, isLong: true, csv: format === "csv" };
+  return { method: "GET", path: path`/ledgers/${ledger}/report` + parameters, isLong: true, returns: format };
 }
 
 function query(values: Query): string {

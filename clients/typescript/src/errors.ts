@@ -5,7 +5,7 @@ import type { Problem, Transaction } from "./types.js";
 /** The base of all errors of a call. */
 export abstract class DrachmaError extends Error {
   /** What is known about the request. */
-  abstract readonly outcome: "rejected" | "conflict" | "refused" | "unknown";
+  abstract readonly outcome: "rejected" | "conflict" | "refused" | "unknown" | "committed";
   /** The reason as a stable word, such as `exceeds_credits`; `no_response` if no node answered. */
   readonly code: string;
   /** The node's response, or the client's own refusal of a batch. Its `id`, `pointer` and `account` name what is at fault. */
@@ -18,7 +18,7 @@ export abstract class DrachmaError extends Error {
   }
 }
 
-/** Final: no money moved, and none ever will under this name. Another attempt needs a new name. */
+/** Final: no money moved, and none ever will under this name. Another attempt needs a new name. For keys: nothing was written. */
 export class RejectedError extends DrachmaError {
   override readonly name = "RejectedError";
   readonly outcome = "rejected";
@@ -57,6 +57,12 @@ export class KeysTrimmedError extends DrachmaError {
 export class CursorDivergedError extends DrachmaError {
   override readonly name = "CursorDivergedError";
   readonly outcome = "refused";
+}
+
+/** A write of keys took effect, once, but its response was lost, and so is its sum or revision. Do not repeat it. */
+export class ResultLostError extends DrachmaError {
+  override readonly name = "ResultLostError";
+  readonly outcome = "committed";
 }
 
 /** There is no final answer: money may have moved, or may still move. Repeat the call with the same name, or `cancel` it. */

@@ -19,7 +19,7 @@ export interface Options {
   attemptTimeoutMs?: number;
   /**
    * The most attempts in progress at once; further calls wait. Retries for a group that is down may have a
-   * quarter as many in addition, and so may streams and reports together. Default: 128.
+   * quarter as many in addition, and so may streams, watches and reports together. Default: 128.
    */
   concurrency?: number;
   /** Replaces the global `fetch`, for example to trace requests. It must not retry. */
@@ -35,26 +35,33 @@ export interface CallOptions {
 }
 
 export interface Request {
-  method: "GET" | "POST" | "PUT" | "PATCH";
+  method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   /** The path after `/v1`, with the query. */
   path: string;
+  /** Bytes are sent as they are, and anything else as JSON. */
   body?: unknown;
   name?: string;
+  headers?: Record<string, string>;
   /** Whether it can change anything. */
   writes?: boolean;
   /** Whether the node holds it until there is something new. */
   polls?: boolean;
   /** Whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time. */
   isLong?: boolean;
-  csv?: boolean;
+  /** What a successful response has instead of JSON: text, or a key's value with its ETag. */
+  returns?: "csv" | "value";
+  /** Whether a response without the cursor `watch` counts as none. */
+  needsWatch?: boolean;
 }
 
-/** A node's response. The body of a successful one is parsed JSON, or CSV text. */
+/** A node's response. The body of a successful one is parsed JSON, CSV text, or the bytes of a value. */
 export interface Answer<Body> {
   body: Body;
   headers: Headers;
   problem?: Problem;
 }
+
+type Content = string | Uint8Array<ArrayBuffer> | undefined;
 
 /** A node that takes this long to report `unavailable` has waited for a group. */
 const WAITED_MS = 500;
@@ -134,7 +141,8 @@ export class Call {
   /** Repeats a request until a node answers it or the time is up. Throws a `DrachmaError` unless it succeeds. */
   async send<Body>(request: Request): Promise<Answer<Body>> {
     // Serialised once, so that every attempt has the same body even if the caller changes its object.
-    const body = request.body === undefined ? undefined : JSON.stringify(request.body, unchanged);
+    const body =
+      request.body instanceof Uint8Array ? (request.body as Content) : JSON.stringify(request.body, unchanged);
     const { slots, endpoints } = this.#transport;
     const foreign = new Set<number>();
     let problem: Problem | undefined, cause: unknown;
@@ -183,11 +191,8 @@ export class Call {
       if (tookMs > this.#attemptMs / 2) this.#attemptMs *= 2;
       if (!(await this.pause(askedMs))) break;
     }
-    const advice = request.name
-      ? ` Money may have moved: repeat the call with the name ${request.name}, or cancel it.`
-      : "";
     throw new NotFinalError(
-      `No final answer.${advice} ${last}`,
+      `No final answer.${adviceFor(request)} ${last}`,
       problem ?? "no_response",
       cause ?? this.#signal?.reason,
     );
@@ -236,7 +241,7 @@ export class Call {
     while (this.#tried.has(this.#endpoint)) this.#endpoint = (this.#endpoint + 1) % this.#transport.endpoints.length;
   }
 
-  async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
+  async #attempt<Body>(request: Request, body: Content): Promise<Answer<Body>> {
     // If the response to the first write were lost, its retry could reach another cluster, and pay there too.
     // And a node that hangs must not get all the time of a long request.
     if (request.isLong || (request.writes && this.#transport.cluster === undefined)) {
@@ -256,7 +261,7 @@ export class Call {
   }
 
   /** Sends a request once. Throws unless a node of the cluster responds completely. */
-  async #exchange<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
+  async #exchange<Body>(request: Request, body: Content): Promise<Answer<Body>> {
     const { endpoints, authorization, cluster, fetch } = this.#transport;
     const limitMs = this.#limitMs(request);
     const longest = request.isLong ? LONGEST_REPORT_SECONDS : this.#isHurried ? 1 : LONGEST_WAIT_SECONDS;
@@ -264,10 +269,12 @@ export class Call {
     const headers: Record<string, string> = {
       Authorization: authorization,
       Prefer: `wait=${wait}`,
+      ...request.headers,
     };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
     if (request.name !== undefined) headers["Idempotency-Key"] = request.name;
-    if (body !== undefined) headers["Content-Type"] = "application/json";
+    if (body !== undefined)
+      headers["Content-Type"] = typeof body === "string" ? "application/json" : "application/octet-stream";
 
     this.#signal?.throwIfAborted();
     const abort = new AbortController();
@@ -283,26 +290,39 @@ export class Call {
         // Frameworks such as Next.js cache `fetch` whatever the response says.
         cache: "no-store",
       });
-      return this.#read(request, response, await response.text());
+      const isValue = response.ok && request.returns === "value";
+      return this.#read(request, response, await (isValue ? response.bytes() : response.text()));
     } finally {
       stop();
     }
   }
 
-  #read<Body>(request: Request, { ok, status, headers }: Response, text: string): Answer<Body> {
+  #read<Body>(request: Request, { ok, status, headers }: Response, content: string | Uint8Array): Answer<Body> {
     const cluster = headers.get("Drachma-Cluster");
     if (!cluster) throw new Error(`status ${status} without a Drachma-Cluster header, so not from a node`);
     this.#transport.cluster ??= cluster;
     if (cluster !== this.#transport.cluster && status !== 421) {
       throw new Error(`a response from cluster ${cluster} instead of ${this.#transport.cluster}`);
     }
-    const body = ok && request.csv ? text : JSON.parse(text);
+    const body = ok && request.returns ? content : JSON.parse(content as string);
+    if (ok && request.returns === "value" && !/^(W\/)?"\d+"$/.test(headers.get("ETag") ?? "")) {
+      throw new Error("a value without its revision as the ETag");
+    }
+    if (ok && request.needsWatch && !body.watch) {
+      throw new Error("the list has no cursor for a watch, because a group does not answer");
+    }
     if (ok && (request.name === undefined || (body.id === request.name && body.outcome === "committed"))) {
       return { body, headers };
     }
     if (ok || typeof body.code !== "string") throw new Error(`status ${status} with an unexpected body`);
     return { body, headers, problem: body };
   }
+}
+
+function adviceFor({ name, headers }: Request): string {
+  if (name) return ` Money may have moved: repeat the call with the name ${name}, or cancel it.`;
+  const key = headers?.["Idempotency-Key"];
+  return key ? ` The write may have taken effect: repeat it only with the idempotency key ${key}.` : "";
 }
 
 /** Calls `act` after a time, or when the signal aborts. The returned function prevents that. */
@@ -316,7 +336,7 @@ function after(ms: number, signal: AbortSignal | undefined, act: () => void): ()
 }
 
 /** Waits for a time, until the signal aborts, or until the lease gets a slot. */
-async function sleep(ms: number, signal: AbortSignal | undefined, lease?: Lease): Promise<void> {
+export async function sleep(ms: number, signal: AbortSignal | undefined, lease?: Lease): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>();
   const stop = after(ms, signal, () => resolve());
   if (lease) lease.wake = resolve;

@@ -267,7 +267,9 @@ export interface Change {
   debit?: string;
   /** The date for which a transfer counts, if its request gave one. */
   effective_at?: string;
-  /** When a hold expires, if it does. */
+  /** For `key_deleted`: `true` if the key has expired. */
+  expired?: boolean;
+  /** When a hold or a key expires, if it does. */
   expires_at?: string;
   /**
    * For a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
@@ -295,6 +297,8 @@ export interface Change {
   previous_overdraft_limit?: string;
   /** Why it was rejected. */
   reason?: string;
+  /** The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater. */
+  revision?: string;
   /** For `ledger_defined`: the number of digits after the point. */
   scale?: number;
   /** For `ledger_updated`: `chart`, `time_zone`, or `closing` if a closing was accepted. */
@@ -576,7 +580,7 @@ export interface CodeSums {
 /**
  * A condition, in one of three forms:
  * - on an account: `ledger`, `account`, optionally `of`, and either `at_least` or `at_most`;
- * - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals` and `exists`;
+ * - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals`, `exists` and `revision`;
  * - on another transaction: `committed`.
  */
 export interface Condition {
@@ -601,6 +605,8 @@ export interface Condition {
   /** The key has another value, or none. */
   not_equals?: string;
   of?: Measure;
+  /** The key exists, and has this revision. Renewing a lock changes its revision, so require a lock with `equals`. */
+  revision?: string;
 }
 
 /** An account that a transaction has created, or found. */
@@ -847,6 +853,49 @@ export interface InDoubtTransaction {
   waits_for: string[];
 }
 
+/** A condition on a key: one of `equals`, `not_equals`, `exists` and `revision`. */
+export interface KeyCondition {
+  /** The key has this value. */
+  equals?: string;
+  /** The key has a value, or has none. */
+  exists?: boolean;
+  /** Whether key and value are written in hexadecimal digits. */
+  hex?: boolean;
+  /** 1 to 1,024 bytes. */
+  key: string;
+  /** The key has another value, or none. */
+  not_equals?: string;
+  /** The key exists, and has this revision. */
+  revision?: string;
+}
+
+/** The result of a deletion. */
+export interface KeyDeleteResult {
+  /** Whether the key existed. */
+  deleted: boolean;
+  /** The revision of the deletion, if the key existed. */
+  revision?: string;
+}
+
+/** A page of a list of keys, or the next changes of a watch. */
+export interface KeyPage {
+  /** Of a list: the keys, sorted by their bytes. Of a watch: the changes of whole transactions, oldest first. */
+  data: KeyValue[];
+  /** The `cursor` of the next page; null after the last one, and in a watch. */
+  next: string | null;
+  /**
+   * The `watch` that returns all later changes. A watch has it, and so does the first page of a list, unless its
+   * prefix has a `/` and another group does not respond.
+   */
+  watch?: string;
+}
+
+/** A committed put. */
+export interface KeyPutResult {
+  /** The key's new revision. It is only missing in a retry of a put from before the cluster was restored. */
+  revision?: string;
+}
+
 /** A key to read. */
 export interface KeyRead {
   /** Whether the key, and the response, are in hexadecimal digits. */
@@ -855,14 +904,70 @@ export interface KeyRead {
   key: string;
 }
 
-/** A key with its value. */
+/** A transaction on keys in any groups. All of it takes effect, or none. */
+export interface KeyTransaction {
+  /** Conditions that must all hold before the transaction. */
+  conditions?: KeyCondition[];
+  /** Keys to read as they are before the transaction. */
+  reads?: KeyRead[];
+  /** Changes, which take effect in this order. */
+  writes?: KeyWrite[];
+}
+
+/** A committed transaction on keys. The cluster does not store `results` and `reads`, so a retry may lack both. */
+export interface KeyTransactionResult {
+  /** One for each read. */
+  reads?: KeyValue[];
+  /** One for each write. */
+  results?: KeyWriteResult[];
+  /** The revision of all keys that it has written; missing if it has no writes. */
+  revision?: string;
+}
+
+/** A key with its value, or a change of it. */
 export interface KeyValue {
+  /** In a watch: `true` if the key was deleted, or has expired. */
+  deleted?: boolean;
+  /** In a watch: `true` if the key has expired. */
+  expired?: boolean;
+  /** When the key expires, if it does. It may vanish a little later. */
+  expires_at?: string;
   /** `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8. */
   hex?: boolean;
   /** The key. */
   key: string;
+  /** The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater. */
+  revision?: string;
   /** Missing if the key does not exist. */
   value?: string;
+}
+
+/** A change to a key: one of `put`, `append`, `add`, `swap` and `delete`. Only a put changes the key's expiry. */
+export interface KeyWrite {
+  /** Adds to the whole number in the value; a missing key counts as 0. */
+  add?: number;
+  /** Appends to the value. */
+  append?: string;
+  /** `true` deletes the key. */
+  delete?: boolean;
+  /** Whether keys and value are written in hexadecimal digits. */
+  hex?: boolean;
+  /** 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together. */
+  key: string;
+  /** Sets the value, of at most 256 KiB. */
+  put?: string;
+  /** Exchanges the value with that of this other key. The transaction must not write either key otherwise. */
+  swap?: string;
+  /** For a put: the seconds after which the key expires. Without them it never does, even if it had an expiry before. */
+  ttl?: number;
+}
+
+/** The result of a write. It is empty except for `add` and `append`. */
+export interface KeyWriteResult {
+  /** After `append`: the new length of the value in bytes. */
+  length?: number;
+  /** After `add`: the new number. It has 64 bits, so it is a string. */
+  number?: string;
 }
 
 /** A ledger: a currency, or another unit. */
@@ -1005,7 +1110,7 @@ export interface Problem {
 }
 
 /**
- * What a problem means for a payment.
+ * What a problem means for a payment, or likewise for a write of keys.
  * - `rejected`: no money moved, and that is recorded under the name.
  * - `conflict`: the name belongs to another request, which may have moved money.
  * - `refused`: this request had no effect, and left the name free. An earlier one may have committed.

@@ -1,31 +1,12 @@
 // Tests the client against a fake node. The tests on a real cluster are in clients/tests.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { readFileSync } from "node:fs";
-import { type IncomingMessage, createServer } from "node:http";
-import type { AddressInfo } from "node:net";
-import { text } from "node:stream/consumers";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
-import {
-  AlreadyCommittedError,
-  Drachma,
-  DrachmaError,
-  NotFinalError,
-  type Options,
-  RefusedError,
-  withHome,
-} from "drachma";
-
-interface Response {
-  status?: number;
-  headers?: Record<string, string>;
-  body?: unknown;
-  fault?: "cut" | "half" | "silence";
-  delayMs?: number;
-}
+import { AlreadyCommittedError, Drachma, DrachmaError, NotFinalError, RefusedError, withHome } from "drachma";
+import { type Response, fake } from "./fake.ts";
 
 interface Scenario {
   name: string;
@@ -45,37 +26,6 @@ const rules: { responses: Record<string, Response>; scenarios: Scenario[] } = JS
 );
 const named = (...names: string[]) => names.map((name) => rules.responses[name]!);
 const payment = { transfers: [{ ledger: "EUR", from: "a", to: "b", amount: "1.00" }] };
-
-/** A node that gives these responses in turn, a client of it, and the requests that it has received. */
-async function fake(t: TestContext, responses: Response[], options: Partial<Options> = {}, aIsClosed = false) {
-  const seen: { request: IncomingMessage; body: string }[] = [];
-  const server = createServer(async (request, response) => {
-    const body = await text(request).catch(() => undefined);
-    if (body === undefined || request.url!.startsWith("/hung")) return;
-    const latest = () => responses[Math.min(seen.length, responses.length) - 1]!;
-    const isHealth = request.url!.endsWith("/health");
-    // After a 421, `fetch` itself sends the request once more.
-    const isResent = seen.at(-1)?.request.url === request.url && latest().status === 421;
-    if (!isHealth && !isResent) seen.push({ request, body });
-    const given: Response = isHealth ? { body: {} } : latest();
-    if (given.fault === "cut") request.socket.destroy();
-    if (given.fault === "half")
-      request.socket.end("HTTP/1.1 201 Created\r\nDrachma-Cluster: c1\r\nContent-Length: 9\r\n\r\n{");
-    if (given.fault) return;
-    if (given.delayMs) await sleep(given.delayMs);
-    response.writeHead(given.status ?? 200, given.headers ?? { "Drachma-Cluster": "c1" });
-    response.end(typeof given.body === "string" ? given.body : JSON.stringify(given.body));
-  });
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close().closeAllConnections());
-  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-  const endpoints = [aIsClosed ? "http://127.0.0.1:2" : `${url}/a`, `${url}/b/v1/`];
-  return {
-    drachma: new Drachma({ endpoints, token: "drm_secret\n", attemptTimeoutMs: 30_000, ...options }),
-    seen,
-    url,
-  };
-}
 
 for (const scenario of rules.scenarios) {
   test(scenario.name, async (t) => {
@@ -230,6 +180,19 @@ test("a batch repeats only what has no final answer", async (t) => {
   await assert.rejects(drachma.batch(items), RefusedError);
 });
 
+test("a batch takes whatever a payment takes: proxies, and amounts with toJSON", async (t) => {
+  class Money {
+    toJSON = () => "1.00";
+  }
+  const results = [{ id: "k", transaction: { id: "k", outcome: "committed" } }];
+  const { drachma, seen } = await fake(t, [{ body: { results } }]);
+  const transfers = [{ ...payment.transfers[0]!, amount: new Money() as never }];
+  for (const items of [new Proxy([new Proxy({ id: "k", ...payment }, {})], {}), [{ id: "k", transfers }]]) {
+    assert.equal((await drachma.batch(items))[0]?.receipt?.id, "k");
+    assert.deepEqual(JSON.parse(seen.at(-1)!.body), { transactions: [{ id: "k", ...payment }] });
+  }
+});
+
 test("a bad payment in a batch is named", async (t) => {
   const { drachma, seen } = await fake(t, named("committed"));
   for (const bad of [{ hold: {} }, { reference: "\ud83d" }, { writes: [{ key: "k", add: 1n as never }] }]) {
@@ -366,7 +329,8 @@ test("a closing gets all of its time, and after a lost response only a later clo
 });
 
 test("every request of the OpenAPI document has a method", async (t) => {
-  const { drachma: d, seen } = await fake(t, [{ body: { id: "x", outcome: "committed", data: [], next: null } }]);
+  const body = { id: "x", outcome: "committed", revision: "1", data: [], next: null };
+  const { drachma: d, seen } = await fake(t, [{ body, headers: { "Drachma-Cluster": "c1", ETag: '"1"' } }]);
   const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x"), d.changes()];
   await Promise.all([
     ...lists.map((list) => list.page()),
@@ -377,6 +341,7 @@ test("every request of the OpenAPI document has a method", async (t) => {
     ...[d.defineLedger("x", { scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
     ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x"), d.updates("x", "x").page()],
     ...[d.closePeriod("x", { before: "" }), d.closing("x"), d.ledgerUpdates("x").page()],
+    ...[d.keys.get("x"), d.keys.put("x", ""), d.keys.delete("x"), d.keys.transact({}), d.keys.list("x").next()],
   ]);
   const sent = seen.map(({ request }) => `${request.method} ${request.url!.slice(2).split("?")[0]}`);
   const paths: Record<string, object> = JSON.parse(readFileSync("../../services/http/openapi.json", "utf8")).paths;

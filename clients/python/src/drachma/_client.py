@@ -12,6 +12,7 @@ from .books import BlockingBooks, Books
 from .changes import AsyncChangeStream, ChangeStream, Selection
 from .events import AsyncEventStream, EventStream
 from .events import Selection as EventSelection
+from .keys import BlockingKeys, Keys
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -35,10 +36,11 @@ class Client:
         - `timeout`: the seconds for a call with all its attempts, unless the call has its own. Default: 30.
         - `attempt_timeout`: the seconds for a call's first attempt. It doubles after a slow one. Default: 6.
         - `concurrency`: the most attempts in flight; further calls wait. Retries for a group that is down get a
-          quarter as many on top, and so do streams and reports together. Default: 32.
+          quarter as many on top, and so do streams, watches and reports together. Default: 32.
         """
         self._transport = Transport(BlockingIo(), endpoints, token, options)
         self.books = BlockingBooks(Books(self._transport))
+        self.keys = BlockingKeys(Keys(self._transport))
 
     def changes(self, **selection: Unpack[Selection]) -> ChangeStream:
         """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""
@@ -70,6 +72,7 @@ class AsyncClient:
         """Takes the arguments of `Client`, and sends nothing."""
         self._transport = Transport(AsyncIo(), endpoints, token, options)
         self.books = Books(self._transport)
+        self.keys = Keys(self._transport)
 
     def changes(self, **selection: Unpack[Selection]) -> AsyncChangeStream:
         """The stream of the changes that the user may read, or of a `drachma.changes.Selection` of them."""

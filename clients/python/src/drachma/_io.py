@@ -61,6 +61,9 @@ class Io(Protocol):
 
     def later(self, seconds: float, action: Callable[[], None]) -> Timer: ...
 
+    def spawn(self, work: Coroutine[Any, Any, None]) -> object:
+        """Runs work in the background. The caller keeps the result, because a loop does not keep its tasks alive."""
+
 
 def _extend(body: bytearray, chunk: bytes) -> None:
     body += chunk
@@ -152,6 +155,11 @@ class BlockingIo:
         timer.start()
         return timer
 
+    def spawn(self, work: Coroutine[Any, Any, None]) -> object:
+        thread = threading.Thread(target=run, args=[work], daemon=True)
+        thread.start()
+        return thread
+
 
 class AsyncIo:
     """Waits in the running event loop."""
@@ -172,6 +180,9 @@ class AsyncIo:
 
     def later(self, seconds: float, action: Callable[[], None]) -> Timer:
         return asyncio.get_running_loop().call_later(seconds, action)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> object:
+        return asyncio.create_task(work)
 
 
 def run(coroutine: Coroutine[Any, Any, R]) -> R:

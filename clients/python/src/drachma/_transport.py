@@ -50,6 +50,14 @@ class Options(TypedDict, total=False):
     concurrency: int
 
 
+@dataclass(frozen=True)
+class Raw:
+    """A successful response that is not JSON."""
+
+    content: bytes
+    headers: Mapping[str, str]
+
+
 @dataclass
 class Request(Generic[R]):
     """A request, and how to read its response. Both readers also get whether the response is a replay."""
@@ -60,12 +68,16 @@ class Request(Generic[R]):
     parse: Callable[[Any, bool], R]
     # Values of `None` are left out.
     query: Mapping[str, object] = field(default_factory=dict)
+    # Bytes are sent as they are, and anything else as JSON.
     body: object = None
     # The name of a payment.
     name: str | None = None
     error: Callable[[api.Problem, bool], DrachmaError] = lambda problem, _: refusal(problem)
     # Whether it may take minutes. A retry would begin the work again, so an attempt gets all of the call's time.
     is_long: bool = False
+    # Whether `parse` gets a `Raw`.
+    is_raw: bool = False
+    headers: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def writes(self) -> bool:
@@ -73,7 +85,7 @@ class Request(Generic[R]):
 
     @property
     def is_slow(self) -> bool:
-        return self.is_long or self.path in ("/changes", "/events")
+        return self.is_long or self.path in ("/changes", "/events") or "watch" in self.query
 
 
 @dataclass
@@ -243,7 +255,7 @@ class Call:
             is_hopeless = last.code == "report_failed" or (last.code == "unavailable" and is_too_long)
             if is_hopeless or not await self.pause(last.retry_after):
                 break
-        raise _not_final(last, request.name) from last.cause
+        raise _not_final(last, request) from last.cause
 
     def doubted(self, error: DrachmaError) -> DrachmaError:
         """After an attempt that may have taken effect, a refusal proves nothing: the rights may have changed since."""
@@ -321,13 +333,15 @@ class Call:
         limit, wait = (LONGEST_REPORT + 1, LONGEST_REPORT) if request.is_long else (self._limit, wait)
         limit = max(min(limit, self._deadline - time.monotonic()), 0.001)
         prefer = f"wait={min(max(int(limit) - 1, 1), wait)}"
-        headers = {"Authorization": transport.authorization, "Prefer": prefer}
+        headers = {"Authorization": transport.authorization, "Prefer": prefer, **request.headers}
         if transport.cluster is not None:
             headers["Drachma-Cluster"] = transport.cluster
         if request.name is not None:
             headers["Idempotency-Key"] = request.name
         if content is not None:
-            headers["Content-Type"] = "application/json"
+            headers["Content-Type"] = (
+                "application/octet-stream" if isinstance(request.body, bytes) else "application/json"
+            )
         url = transport.endpoints[self._endpoint] + target
         try:
             sent = httpx.Request(request.method, url, headers=headers, content=content)
@@ -348,10 +362,11 @@ class Call:
             transport.cluster = transport.cluster or cluster
         if cluster != transport.cluster and status != 421:
             return _Failure(f"a response from cluster {cluster} instead of {transport.cluster}")
-        body, is_replay = json.loads(content), response.headers.get("Idempotent-Replayed") == "true"
+        is_replay = response.headers.get("Idempotent-Replayed") == "true"
         if response.is_success:
+            body = Raw(bytes(content), response.headers) if request.is_raw else json.loads(content)
             return _Answer(request.parse(body, is_replay))
-        problem: api.Problem = body
+        problem: api.Problem = json.loads(content)
         is_final = problem["outcome"] in ("rejected", "conflict", "refused") and problem["code"] != "request_timeout"
         if problem["code"] == "wrong_cluster":
             self._foreign.add(self._endpoint)
@@ -375,12 +390,17 @@ def _encode(request: Request[R]) -> tuple[str, bytes | None]:
         # `str` would show a member of a `(str, Enum)` as `Class.MEMBER`, which selects nothing.
         given = ((name, it.encode() if isinstance(it, str) else it) for name, it in request.query.items())
         query = urlencode({name: value for name, value in given if value is not None})
-        return request.path + (query and f"?{query}"), None if request.body is None else encode(request.body)
+        content = request.body if isinstance(request.body, bytes | None) else encode(request.body)
+        return request.path + (query and f"?{query}"), content
     except (TypeError, ValueError) as error:
         raise Refused("invalid_request", str(error)) from None
 
 
-def _not_final(last: _Failure, name: str | None) -> NotFinal:
-    advice = f" Money may have moved: repeat the call with the name {name}, or cancel it." if name else ""
+def _not_final(last: _Failure, request: Request[R]) -> NotFinal:
+    advice = ""
+    if request.name:
+        advice = f" Money may have moved: repeat the call with the name {request.name}, or cancel it."
+    elif key := request.headers.get("Idempotency-Key"):
+        advice = f" The write may have taken effect: repeat it only with the idempotency key {key}."
     kind = Unavailable if last.code in ("no_response", "unavailable") else Unknown
     return kind(f"No final answer in time ({last.text}).{advice}", last.code, last.problem)

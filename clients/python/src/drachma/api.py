@@ -129,6 +129,7 @@ class Change(TypedDict):
     credit: NotRequired[str]
     debit: NotRequired[str]
     effective_at: NotRequired[str]
+    expired: NotRequired[bool]
     expires_at: NotRequired[str]
     flags: NotRequired[list[str]]
     frozen: NotRequired[Freeze]
@@ -141,6 +142,7 @@ class Change(TypedDict):
     previous_frozen: NotRequired[Freeze]
     previous_overdraft_limit: NotRequired[str]
     reason: NotRequired[str]
+    revision: NotRequired[str]
     scale: NotRequired[int]
     setting: NotRequired[str]
     type: ChangeType
@@ -219,6 +221,7 @@ class Condition(TypedDict):
     ledger: NotRequired[str]
     not_equals: NotRequired[str]
     of: NotRequired[Measure]
+    revision: NotRequired[str]
 
 
 class CreatedAccount(TypedDict):
@@ -335,15 +338,71 @@ class HoldTerms(TypedDict):
     state: NotRequired[HoldState]
 
 
+class KeyCondition(TypedDict):
+    equals: NotRequired[str]
+    exists: NotRequired[bool]
+    hex: NotRequired[bool]
+    key: str
+    not_equals: NotRequired[str]
+    revision: NotRequired[str]
+
+
+class KeyDeleteResult(TypedDict):
+    deleted: bool
+    revision: NotRequired[str]
+
+
+class KeyPage(TypedDict):
+    data: list[KeyValue]
+    next: str | None
+    watch: NotRequired[str]
+
+
+class KeyPutResult(TypedDict):
+    revision: NotRequired[str]
+
+
 class KeyRead(TypedDict):
     hex: NotRequired[bool]
     key: str
 
 
+class KeyTransaction(TypedDict):
+    conditions: NotRequired[list[KeyCondition]]
+    reads: NotRequired[list[KeyRead]]
+    writes: NotRequired[list[KeyWrite]]
+
+
+class KeyTransactionResult(TypedDict):
+    reads: NotRequired[list[KeyValue]]
+    results: NotRequired[list[KeyWriteResult]]
+    revision: NotRequired[str]
+
+
 class KeyValue(TypedDict):
+    deleted: NotRequired[bool]
+    expired: NotRequired[bool]
+    expires_at: NotRequired[str]
     hex: NotRequired[bool]
     key: str
+    revision: NotRequired[str]
     value: NotRequired[str]
+
+
+class KeyWrite(TypedDict):
+    add: NotRequired[int]
+    append: NotRequired[str]
+    delete: NotRequired[bool]
+    hex: NotRequired[bool]
+    key: str
+    put: NotRequired[str]
+    swap: NotRequired[str]
+    ttl: NotRequired[float]
+
+
+class KeyWriteResult(TypedDict):
+    length: NotRequired[int]
+    number: NotRequired[str]
 
 
 class Ledger(TypedDict):

@@ -61,7 +61,7 @@ class Change:
     - `transfer_posted`: `id`, `debit`, `credit`, `amount`, `ledger`, `code`, the user data, and maybe `effective_at`
     - `hold_begun`, `hold_posted`, `hold_voided`, `hold_expired`: as a transfer, with the reserved `amount`, and maybe
       `expires_at` and `posted`. A posted hold also has its own `transfer_posted`
-    - `key_set`: `key`, `value`; `key_deleted`: `key`
+    - `key_set`: `key`, `value`, `revision`, and maybe `expires_at`; `key_deleted`: `key`, `revision`, maybe `expired`
     - `rejected`: `id`, `reason`
 
     Accounts are numbers, amounts are in the ledger's smallest unit, and dates are RFC 3339 text.
@@ -94,6 +94,8 @@ class Change:
     previous_overdraft_limit: int | None = None
     closed_before: str | None = None
     setting: str | None = None
+    revision: int | None = None
+    expired: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,7 +190,7 @@ class ChangeStream(Blocking):
 
 _REFUSALS: dict[str, type[Refused]] = {"keys_trimmed": KeysTrimmed, "cursor_diverged": CursorDiverged}
 _NUMBERS = ["account", "debit", "credit", "amount", "posted", "user_data_128", "user_data_64", "user_data_32"]
-_NUMBERS += ["overdraft_limit", "previous_overdraft_limit"]
+_NUMBERS += ["overdraft_limit", "previous_overdraft_limit", "revision"]
 _PARSERS: dict[str, Callable[[Any], Any]] = {
     **{field.name: lambda value: value for field in fields(Change)},
     **dict.fromkeys(_NUMBERS, int),

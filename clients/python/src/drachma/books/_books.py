@@ -71,7 +71,7 @@ class Books:
         - `update`: freezes, overdraft limits and metadata of accounts, each an `Update`; needs a manager. The payment
           needs no transfers. If it has some, they are subject to the earlier controls.
         - `hold`: reserves the transfers, for `capture` or `release`.
-        - `conditions`: `Bound`, `HasCommitted`, `drachma.Is` and `drachma.IsNot`.
+        - `conditions`: `Bound`, `HasCommitted`, `drachma.Is`, `IsNot` and `HasRevision`; a lock's `condition`.
         - `writes`: `drachma.Put`, `Delete`, `Append` and `Add`.
         - `reference`: your own text for `search`.
         - `metadata`: up to 4 KiB of text. It can never be erased, so keep personal data out of it.
@@ -125,7 +125,7 @@ class Books:
         path = f"{transaction_path(of, 'of')}/{_ACTIONS[kind]}" if kind in _ACTIONS else "/transactions"
         parse, error = partial(responses.committed, name), partial(responses.failed, name, kind, of)
         request = Request("POST", path, parse, body=body, name=checked_name(name), error=error)
-        return await self._transport.send(request, timeout)
+        return await self._send_amounts(request, timeout)
 
     async def batch(self, payments: Sequence[Payment], timeout: Timeout = None) -> list[Receipt | DrachmaError]:
         """Makes up to 1,000 independent payments, in any order. That is much faster than a `pay` for each.
@@ -145,15 +145,21 @@ class Books:
                 answers = dict(
                     zip(unsettled, await call.send(Request("POST", "/batch", parse, body=body)), strict=True)
                 )
-            except NotFinal as error:
+            except DrachmaError as error:
+                # Once some payments have an outcome, a refusal applies only to the others.
+                if not results and not isinstance(error, NotFinal):
+                    raise
                 results |= dict.fromkeys(unsettled, error)
                 break
             results |= {index: it if isinstance(it, Receipt) else call.doubted(it) for index, it in answers.items()}
-            unsettled = [index for index, it in answers.items() if isinstance(it, NotFinal)]
-            call.in_doubt = True
-            call.waits_for_group = True
-            if unsettled and not await call.pause():
-                break
+            errors = {index: it for index, it in answers.items() if isinstance(it, DrachmaError)}
+            unknown = [index for index, it in errors.items() if isinstance(it, NotFinal)]
+            unsettled = unknown + [index for index, it in errors.items() if requests.drop_points(items[index], it)]
+            if unknown:
+                call.in_doubt = True
+                call.waits_for_group = True
+                if not await call.pause():
+                    break
         return [results[index] for index in range(len(items))]
 
     async def cancel(self, name: str, timeout: Timeout = None) -> Reason:
@@ -427,7 +433,17 @@ class Books:
     async def _send(
         self, method: str, path: str, parse: Callable[[Any], R], timeout: Timeout, body: object = None, **query: object
     ) -> R:
-        return await self._transport.send(Request(method, path, lambda it, _: parse(it), query, body), timeout)
+        return await self._send_amounts(Request(method, path, lambda it, _: parse(it), query, body), timeout)
+
+    async def _send_amounts(self, request: Request[R], timeout: Timeout) -> R:
+        """Makes a call that may have whole `Decimal` amounts, whose spelling depends on their ledger's scale."""
+        call = Call(self._transport, timeout)
+        while True:
+            try:
+                return await call.send(request)
+            except DrachmaError as error:
+                if not requests.drop_points(request.body or request.query, error):
+                    raise
 
     async def _list(self, path: str, parse: Callable[[Any], R], timeout: Timeout, **query: object) -> AsyncIterator[R]:
         def page(body: Any) -> tuple[list[R], str | None]:

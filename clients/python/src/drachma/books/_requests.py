@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from decimal import Decimal
+from typing import Any
 from urllib.parse import quote
 
 from .. import api
-from .._errors import Refused
+from .._errors import DrachmaError, Refused
 from .._transport import encode
 from ._types import (
     Add,
@@ -20,9 +21,11 @@ from ._types import (
     Data,
     DateOrTime,
     Delete,
+    Duration,
     Extras,
     Filter,
     HasCommitted,
+    HasRevision,
     Hold,
     Is,
     IsNot,
@@ -39,7 +42,7 @@ _NAME = re.compile(rf"(?![.:=])([\w.:=+/~-]|{_BRACKETED_UUID})+{_OPTIONAL_HOME}"
 _SEGMENT = re.compile(r"[\w~-][\w.:=@-]{0,254}", re.ASCII)
 
 
-def _invalid(rule: str, value: object, field: str) -> Refused:
+def invalid(rule: str, value: object, field: str) -> Refused:
     return Refused("invalid_request", f"{rule}; got {value!r:.80}", field)
 
 
@@ -52,7 +55,7 @@ def checked_name(name: str, field: str = "name") -> str:
     """A payment's name. A header would lose the spaces or quotes around one, and so name another payment."""
     if isinstance(name, str) and len(name) <= 255 and _NAME.fullmatch(name) and "/." not in name:
         return _plain(name)
-    raise _invalid(
+    raise invalid(
         'a name has 1 to 255 letters, digits and -_.:=+/~, and must not contain "/.", or start with ".", ":" or "="',
         name,
         field,
@@ -69,14 +72,14 @@ def with_home(name: str, ledger: int, account: str) -> str:
     cancel.
     """
     if "@" in (name := checked_name(name)):
-        raise _invalid("a name has only one home", name, "name")
+        raise invalid("a name has only one home", name, "name")
     if type(ledger) is not int or not 0 <= ledger < 1 << 32:
-        raise _invalid("a home needs the ledger's number, such as 978", ledger, "ledger")
+        raise invalid("a home needs the ledger's number, such as 978", ledger, "ledger")
     if not (account := _segment(account, "account")).startswith("~"):
         return checked_name(f"{name}@{ledger}:{account}")
     result = checked_name(f"{name}@{account}")
     if int(account[1:]) >> 96:
-        raise _invalid("a raw account as a home is below 2^96", account, "account")
+        raise invalid("a raw account as a home is below 2^96", account, "account")
     return result
 
 
@@ -84,7 +87,7 @@ def _segment(text: object, field: str) -> str:
     """A part of a path. With a slash, or as `..`, it would lead to another resource."""
     if isinstance(text, str) and _SEGMENT.fullmatch(text):
         return _plain(text)
-    raise _invalid(
+    raise invalid(
         'a name has 1 to 255 letters, digits and -_.:=@, and must not start with ".", ":", "=" or "@"', text, field
     )
 
@@ -109,7 +112,7 @@ def _date(moment: DateOrTime, field: str) -> str:
     if isinstance(moment, DateOrTime) and not isinstance(moment, datetime):
         return moment.isoformat()
     if not isinstance(moment, datetime) or moment.utcoffset() is None:
-        raise _invalid("expected a date, or a datetime with a time zone", moment, field)
+        raise invalid("expected a date, or a datetime with a time zone", moment, field)
     return moment.astimezone(timezone.utc).isoformat()
 
 
@@ -123,6 +126,10 @@ def _check_keywords(given: Mapping[str, object], kind: type) -> None:
         raise TypeError(f"unknown argument {min(unknown)}; expected any of {', '.join(kind.__annotations__)}")
 
 
+class _Whole(str):
+    """A whole `Decimal` with a point, as `40.0`. Only a node knows whether its ledger takes the point."""
+
+
 def _amount(amount: Amount | None, field: str) -> str:
     """Nothing is ever rounded. The bounds keep the text short; nodes have tighter ones."""
     if isinstance(amount, str) and amount != "all":
@@ -130,21 +137,72 @@ def _amount(amount: Amount | None, field: str) -> str:
     if type(amount) is int and amount.bit_length() <= 256:
         return str(amount)
     if isinstance(amount, Decimal) and amount.is_finite() and abs(amount.adjusted()) <= 80:
-        return format(amount, "f")
+        # Arithmetic leaves zeros at the end, which may exceed the scale. A point is never added: 5000 may mean cents.
+        whole, point, fraction = format(amount, "f").partition(".")
+        if fraction := fraction.rstrip("0"):
+            return f"{whole}.{fraction}"
+        return _Whole(f"{whole}.0") if point else whole
     shown = "a huge int" if type(amount) is int else f"{amount!r:.80}"
     raise Refused("invalid_amount", f'an amount is a str or Decimal such as "12.50"; got {shown}', field)
 
 
-def _hex(data: Data, field: str) -> str:
+def drop_points(body: Any, error: DrachmaError) -> bool:
+    """After a node has refused a whole `Decimal`, writes those of its ledger without a point. False if there is none.
+
+    That cannot pay another amount, because a ledger with a scale refuses every amount without a point.
+    """
+    if error.code != "invalid_amount" or error.problem is None:
+        return False
+    culprit = re.search(r"/(amounts|transfers|update|conditions)/(\d+)", error.problem.get("pointer", ""))
+    if culprit is None:
+        # The amounts of a filter.
+        places = [(body, name) for name in body]
+    elif culprit[1] == "amounts":
+        places = [(body["amounts"], int(culprit[2]))]
+    else:
+        ledger = body[culprit[1]][int(culprit[2])].get("ledger")
+        parts = [part for name in ("transfers", "update", "conditions") for part in body.get(name, [])]
+        places = [(part, name) for part in parts if part.get("ledger") == ledger for name in part]
+    places = [(part, name) for part, name in places if isinstance(part[name], _Whole)]
+    for part, name in places:
+        part[name] = part[name].removesuffix(".0")
+    return bool(places)
+
+
+def as_bytes(data: Data, field: str) -> bytes:
     if not isinstance(data, str | bytes | bytearray):
-        raise _invalid("keys and values are bytes or str", data, field)
+        raise invalid("keys and values are bytes or str", data, field)
     try:
-        return (data.encode() if isinstance(data, str) else data).hex()
+        return data.encode() if isinstance(data, str) else bytes(data)
     except UnicodeEncodeError:
-        raise _invalid("a text must not have half of a surrogate pair", data, field) from None
+        raise invalid("a text must not have half of a surrogate pair", data, field) from None
 
 
-def _condition(it: Bound | Is | IsNot | HasCommitted, field: str) -> api.Condition:
+def as_hex(data: Data, field: str) -> str:
+    return as_bytes(data, field).hex()
+
+
+def revision(number: int, field: str) -> str:
+    if type(number) is not int or not 0 < number < 1 << 64:
+        raise invalid("a revision is the int of an entry or a write", number, field)
+    return str(number)
+
+
+def seconds(ttl: Duration, field: str) -> float:
+    """A lifetime. Nodes check its range."""
+    number = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if type(number) not in (int, float) or not 0 < number < 1 << 53:
+        raise invalid("a ttl is a positive number of seconds, or a timedelta", ttl, field)
+    return number
+
+
+def key_reads(keys: Sequence[Data], field: str) -> list[api.KeyRead]:
+    if isinstance(keys, str):
+        raise invalid("expected a list of keys", keys, field)
+    return [{"key": as_hex(key, field), "hex": True} for key in keys]
+
+
+def condition(it: Bound | Is | IsNot | HasRevision | HasCommitted, field: str) -> api.Condition:
     match it:
         case Bound():
             bound: api.Condition = {"ledger": it.ledger, "account": it.account, "of": it.of}
@@ -154,37 +212,41 @@ def _condition(it: Bound | Is | IsNot | HasCommitted, field: str) -> api.Conditi
                 bound["at_most"] = _amount(it.at_most, f"{field}/at_most")
             return bound
         case Is() | IsNot():
-            key: api.Condition = {"key": _hex(it.key, field), "hex": True}
+            key: api.Condition = {"key": as_hex(it.key, field), "hex": True}
             if it.value is None:
                 key["exists"] = isinstance(it, IsNot)
             elif isinstance(it, Is):
-                key["equals"] = _hex(it.value, field)
+                key["equals"] = as_hex(it.value, field)
             else:
-                key["not_equals"] = _hex(it.value, field)
+                key["not_equals"] = as_hex(it.value, field)
             return key
+        case HasRevision():
+            return {"key": as_hex(it.key, field), "hex": True, "revision": revision(it.revision, field)}
         case HasCommitted():
             return {"committed": it.name}
-    raise _invalid("a condition is a Bound, Is, IsNot or HasCommitted", it, field)
+    raise invalid("a condition is a Bound, Is, IsNot, HasRevision or HasCommitted", it, field)
 
 
-def _write(it: Put | Append | Add | Delete, field: str) -> api.Write:
+def write(it: Put | Append | Add | Delete, field: str) -> api.Write:
     match it:
+        case Put() if it.ttl is not None:
+            raise invalid("a payment cannot set a ttl; use client.keys", it, field)
         case Put():
-            return {"key": _hex(it.key, field), "hex": True, "put": _hex(it.value, field)}
+            return {"key": as_hex(it.key, field), "hex": True, "put": as_hex(it.value, field)}
         case Append():
-            return {"key": _hex(it.key, field), "hex": True, "append": _hex(it.value, field)}
+            return {"key": as_hex(it.key, field), "hex": True, "append": as_hex(it.value, field)}
         case Add():
-            return {"key": _hex(it.key, field), "hex": True, "add": it.delta}
+            return {"key": as_hex(it.key, field), "hex": True, "add": it.delta}
         case Delete():
-            return {"key": _hex(it.key, field), "hex": True, "delete": True}
-    raise _invalid("a write is a Put, Append, Add or Delete", it, field)
+            return {"key": as_hex(it.key, field), "hex": True, "delete": True}
+    raise invalid("a write is a Put, Append, Add or Delete", it, field)
 
 
 def _transfer(it: Leg, field: str) -> api.NewTransfer:
     if not isinstance(it, Leg):
-        raise _invalid("a transfer is a Leg", it, field)
+        raise invalid("a transfer is a Leg", it, field)
     if not isinstance(it.from_, str | list | tuple):
-        raise _invalid("from_ is an account's name, or a list of names in their order", it.from_, f"{field}/from")
+        raise invalid("from_ is an account's name, or a list of names in their order", it.from_, f"{field}/from")
     sources = it.from_ if isinstance(it.from_, str) else list(it.from_)
     transfer: api.NewTransfer = {"ledger": it.ledger, "from": sources, "to": it.to, "code": it.code}
     if it.sweep is False and it.up_to is None:
@@ -194,7 +256,7 @@ def _transfer(it: Leg, field: str) -> api.NewTransfer:
     elif it.sweep is True and it.amount is None and it.up_to is None:
         transfer["sweep"] = True
     else:
-        raise _invalid("a Leg has one of an amount, up_to and sweep=True", it, field)
+        raise invalid("a Leg has one of an amount, up_to and sweep=True", it, field)
     # The node refuses a value such as "false", which is true in Python.
     if it.force is not False:
         transfer["force"] = it.force
@@ -204,13 +266,13 @@ def _transfer(it: Leg, field: str) -> api.NewTransfer:
 def _pairs(metadata: Mapping[str, str], field: str) -> dict[str, str]:
     for key, value in metadata.items():
         if not isinstance(key, str) or not isinstance(value, str):
-            raise _invalid("the keys and values of metadata are str", (key, value), field)
+            raise invalid("the keys and values of metadata are str", (key, value), field)
     return {_plain(key): value for key, value in metadata.items()}
 
 
 def _update(it: Update, field: str) -> api.AccountUpdate:
     if not isinstance(it, Update):
-        raise _invalid("a change to an account is an Update", it, field)
+        raise invalid("a change to an account is an Update", it, field)
     update: api.AccountUpdate = {"ledger": it.ledger, "name": it.name}
     if it.frozen is not None:
         update["frozen"] = it.frozen
@@ -227,7 +289,7 @@ def _hold(it: Hold) -> api.NewHold:
             return {"expires": False}
         case Hold(seconds=int(seconds), expires=True):
             return {"seconds": seconds}
-    raise _invalid("a Hold has either seconds, or expires=False", it, "/hold")
+    raise invalid("a Hold has either seconds, or expires=False", it, "/hold")
 
 
 def with_amounts(
@@ -241,7 +303,7 @@ def with_amounts(
     elif full is False and amounts is not None and not isinstance(amounts, str | bytes | bytearray):
         body["amounts"] = [_amount(it, f"/amounts/{index}") for index, it in enumerate(amounts)]
     else:
-        raise _invalid("expected either a list with one amount for each transfer, or full=True", amounts, "/amounts")
+        raise invalid("expected either a list with one amount for each transfer, or full=True", amounts, "/amounts")
     return body
 
 
@@ -262,9 +324,9 @@ def payment(transfers: Sequence[Leg], extras: Extras) -> api.AmountsRequest:
     if (hold := extras.get("hold")) is not None:
         body["hold"] = _hold(hold)
     if conditions := extras.get("conditions"):
-        body["conditions"] = [_condition(it, f"/conditions/{index}") for index, it in enumerate(conditions)]
+        body["conditions"] = [condition(it, f"/conditions/{index}") for index, it in enumerate(conditions)]
     if writes := extras.get("writes"):
-        body["writes"] = [_write(it, f"/writes/{index}") for index, it in enumerate(writes)]
+        body["writes"] = [write(it, f"/writes/{index}") for index, it in enumerate(writes)]
     if (reference := extras.get("reference")) is not None:
         body["reference"] = reference
     if metadata := extras.get("metadata"):
@@ -303,7 +365,7 @@ def chart(lines: Sequence[ChartLine]) -> api.Chart:
 
     def line(index: int, it: ChartLine) -> api.ChartLine:
         if not isinstance(it, ChartLine):
-            raise _invalid("a line is a ChartLine", it, f"/lines/{index}")
+            raise invalid("a line is a ChartLine", it, f"/lines/{index}")
         body: api.ChartLine = {"label": it.label, "type": it.type}
         if it.match is not None:
             body["match"] = it.match
@@ -323,15 +385,13 @@ def reads(accounts: Sequence[tuple[str, str]], keys: Sequence[Data], scans: Sequ
     """The body of a snapshot."""
 
     def scan(it: Scan) -> api.ScanRead:
-        read: api.ScanRead = {"from": _hex(it.from_, "/scans"), "hex": True, "limit": it.limit}
+        read: api.ScanRead = {"from": as_hex(it.from_, "/scans"), "hex": True, "limit": it.limit}
         if it.to is not None:
-            read["to"] = _hex(it.to, "/scans")
+            read["to"] = as_hex(it.to, "/scans")
         return read
 
-    if isinstance(keys, str):
-        raise _invalid("expected a list of keys", keys, "/keys")
     return {
         "accounts": [{"ledger": ledger, "name": name} for ledger, name in accounts],
-        "keys": [{"key": _hex(key, "/keys"), "hex": True} for key in keys],
+        "keys": key_reads(keys, "/keys"),
         "scans": [scan(it) for it in scans],
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, TypedDict
 
@@ -20,6 +20,8 @@ Amount = str | Decimal | int
 DateOrTime = date | datetime
 # A key or a value in a request. Text stands for its UTF-8 bytes.
 Data = bytes | str
+# A key's lifetime; a number is in seconds.
+Duration = float | timedelta
 
 
 class Verdict(Word):
@@ -129,6 +131,14 @@ class IsNot:
 
 
 @dataclass(frozen=True)
+class HasRevision:
+    """A condition: the key exists, and has not been written since it got this revision."""
+
+    key: Data
+    revision: int
+
+
+@dataclass(frozen=True)
 class HasCommitted:
     """A condition: the payment with this name has committed."""
 
@@ -137,10 +147,12 @@ class HasCommitted:
 
 @dataclass(frozen=True)
 class Put:
-    """Sets a key of up to 1,024 bytes to a value of up to 256 KiB."""
+    """Sets a key of up to 1,024 bytes to a value of up to 256 KiB. A payment's put cannot have a `ttl`."""
 
     key: Data
     value: Data
+    _: KW_ONLY
+    ttl: Duration | None = None
 
 
 @dataclass(frozen=True)
@@ -167,6 +179,14 @@ class Delete:
 
 
 @dataclass(frozen=True)
+class Swap:
+    """Exchanges the values of two keys. Only for `Keys.transact`."""
+
+    key: Data
+    other: Data
+
+
+@dataclass(frozen=True)
 class Scan:
     """Reads keys in order, from `from_` to before `to`, that have the same part before the first `/`."""
 
@@ -181,7 +201,7 @@ class Extras(TypedDict, total=False):
     create: Sequence[Create]
     update: Sequence[Update]
     hold: Hold | None
-    conditions: Sequence[Bound | Is | IsNot | HasCommitted]
+    conditions: Sequence[Bound | Is | IsNot | HasRevision | HasCommitted]
     writes: Sequence[Put | Append | Add | Delete]
     reference: str | None
     metadata: Mapping[str, str]
