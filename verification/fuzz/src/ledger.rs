@@ -16,6 +16,8 @@ use crate::values::genesis;
 const ENTRIES: u64 = 200;
 /// Number of reads of the history after them.
 const READS: usize = 16;
+/// Number of lists of keys after those.
+const KEY_LISTS: usize = 4;
 
 /// Entries with anything that clients and other groups can cause, applied in slices of different sizes by two replicas
 /// whose hash tables have different seeds. Nothing panics, and both replicas have the same outputs and states.
@@ -46,8 +48,8 @@ pub fn ledger_entry(data: &[u8]) -> Checked {
         apply_both(&mut one, &mut two, &entry, slice);
     }
     let mut draw = FuzzInput::new(data);
-    for _ in 0..READS {
-        let read = [draw.history_read()];
+    for number in 0..READS + KEY_LISTS {
+        let read = [if number < READS { draw.history_read() } else { draw.key_list() }];
         let [mine, other] = [&one, &two].map(|ledger| ledger.peek(&read, &Grant::UNRESTRICTED));
         assert_eq!(mine, other, "replicas have equal answers");
     }

@@ -3,11 +3,11 @@
 use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_protocol::model::{
     AccountName, Action, Add, Balance, BalanceCondition, CaptureHold, Condition, Freeze, HeldCondition, Key,
-    KeyCondition, Label, LedgerDefinition, List, ListCursor, ListFilter, ListOf, NewAccount, Operation, OperationReply,
-    PlaceHold, Put, Rejection, RejectionCause, ReleaseHold, Reply, Scan, ScanRows, Swap, SwappedValues, Transaction,
-    TxnName, Update, Value,
+    KeyCondition, KeyEntry, KeyList, Label, LedgerDefinition, List, ListCursor, ListFilter, ListOf, NewAccount,
+    Operation, OperationReply, PlaceHold, Put, Rejection, RejectionCause, ReleaseHold, Reply, Revision,
+    RevisionCondition, Scan, ScanRows, Swap, SwappedValues, Transaction, TxnName, Update, Value,
 };
-use drachma_protocol::time::{Date, DateBasis};
+use drachma_protocol::time::{Date, DateBasis, Span, Timestamp};
 use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use crate::input::FuzzInput;
@@ -39,7 +39,43 @@ impl FuzzInput<'_> {
     }
 
     fn put(&mut self) -> Put {
-        Put { key: self.key(), value: self.value() }
+        Put::new(self.key(), self.value())
+    }
+
+    /// A put with a lifetime, mostly one that ends between the dates of an input's entries. Some are out of range.
+    fn put_with_ttl(&mut self) -> Put {
+        let ttl = if self.once_in(4) { self.span() } else { Span::from_millis(self.below(30).into()) };
+        Put { ttl: Some(ttl), ..self.put() }
+    }
+
+    /// Often that of one of the first writes at the date of an entry.
+    fn revision(&mut self) -> Revision {
+        Revision(Timestamp::from(Date(self.number())).0.saturating_add(self.below(4).into()))
+    }
+
+    fn key_entry(&mut self) -> KeyEntry {
+        let expires_at = self.once_in(2).then(|| Date(self.number()));
+        KeyEntry { value: self.value(), revision: self.revision(), expires_at }
+    }
+
+    /// A list of the keys with a prefix, or of any range, which may be empty or reversed.
+    pub(crate) fn key_list(&mut self) -> Operation {
+        let limit = u32::from(self.below(4));
+        if self.once_in(2) {
+            let prefix = self.pick(&["", "p", "p/", "a"]);
+            return Operation::Keys(KeyList::with_prefix(prefix.as_bytes(), limit).expect("the prefix is short"));
+        }
+        let from = self.once_in(2).then(|| self.key());
+        let to = self.once_in(2).then(|| self.key());
+        Operation::Keys(KeyList { from, to, limit })
+    }
+
+    /// A renewal or a release that stores no outcome.
+    fn unrecorded(&mut self, id: TransferId) -> Transaction {
+        let put = self.put_with_ttl();
+        let condition = Condition::Revision(RevisionCondition { key: put.key.clone(), revision: self.revision() });
+        let operation = if self.once_in(3) { Operation::Delete(put.key) } else { Operation::Put(put) };
+        Transaction { is_unrecorded: true, ..Transaction::new(id, vec![condition], vec![operation]) }
     }
 
     fn condition(&mut self) -> Condition {
@@ -51,6 +87,7 @@ impl FuzzInput<'_> {
             6 => Condition::NoHolds(account),
             7 => Condition::Committed(name(account.0)),
             8 => Condition::Never(self.reason()),
+            9 => Condition::Revision(RevisionCondition { key: self.key(), revision: self.revision() }),
             0 => Condition::Is(KeyCondition { key: self.key(), value: self.some_value() }),
             1 => Condition::IsNot(KeyCondition { key: self.key(), value: self.some_value() }),
             2 => Condition::AtLeast(BalanceCondition { account, balance }),
@@ -108,7 +145,12 @@ impl FuzzInput<'_> {
     }
 
     pub(crate) fn operation(&mut self) -> Operation {
-        match self.below(16) {
+        // The high bits choose among related operations.
+        let choice = self.byte();
+        match choice % 16 {
+            2 if choice >= 128 => Operation::Put(self.put_with_ttl()),
+            4 if choice >= 240 => Operation::Append(self.put_with_ttl()),
+            8 if choice >= 160 => self.key_list(),
             0 | 1 => {
                 let mut transfer = self.transfer();
                 if self.once_in(2) {
@@ -183,10 +225,12 @@ impl FuzzInput<'_> {
         let mut transaction = Transaction::new(TransferId(id % 8), conditions, operations);
         let number = id as u32 % 2 + 1;
         let text = format!("n{}", id % 3);
-        // The same draw selects the kind: unnamed, a ledger definition, named and creating a named account, or just
-        // named.
+        // The same draw selects the kind: unnamed, unrecorded, a ledger definition, named and creating a named account,
+        // or just named.
         match id {
-            ..20 => return transaction,
+            ..17 => return transaction,
+            17 => return Transaction { is_unrecorded: true, ..transaction },
+            18..20 => return self.unrecorded(transaction.id),
             20..22 => {
                 let definition = LedgerDefinition { name: text.parse().expect("a name"), number, scale: 2 };
                 return Transaction::define(transaction.id, definition);
@@ -234,8 +278,8 @@ impl FuzzInput<'_> {
     pub(crate) fn reply(&mut self) -> Reply {
         match self.below(6) {
             0 => Reply::Done(Nothing {}),
-            1 => Reply::Value(self.some_value()),
-            2 => Reply::Rows(ScanRows { rows: vec![(self.key(), self.value())], next: None }),
+            1 => Reply::Value(self.once_in(2).then(|| self.key_entry())),
+            2 => Reply::Rows(ScanRows { rows: vec![(self.key(), self.key_entry())], next: None }),
             3 => Reply::Number(i64::from(self.byte())),
             4 => Reply::Length(self.number()),
             _ => Reply::Swapped(SwappedValues { left: self.some_value(), right: self.some_value() }),

@@ -499,6 +499,15 @@ bugs! {
     RestoredFencesNotRaised = "restored-fences-not-raised", Safety: "A restored group has no fences for closed periods.";
     OldCursorAccepted = "old-cursor-accepted", Safety:
         "A restored cluster takes a cursor of the old one that is beyond its cut.";
+    // Revisions, expiry and lists of keys.
+    RevisionUnchecked = "revision-unchecked", Safety: "A condition on a revision holds for any key that exists.";
+    RevisionsIgnoreRestores = "revisions-ignore-restores", Safety:
+        "A restored cluster continues its revisions at the cut, and so below those that were lost.";
+    RenewalKeepsExpiry = "renewal-keeps-expiry", Safety: "A key that is written again still expires at its old date.";
+    KeyExpiresWhileLocked = "key-expires-while-locked", Safety: "A key expires while a prepared transaction depends on it.";
+    KeyExpiresWithoutRow = "key-expires-without-row", Safety: "The expiry of a key is missing from the change stream.";
+    ExpiriesStayBehind = "expiries-stay-behind", Liveness: "The keys of a shard that has moved never expire.";
+    ListMissesShard = "list-misses-shard", Safety: "A list of keys is merged although a shard has moved meanwhile.";
     // Recovery from a lost majority.
     RecoverPresumesAbort = "recover-presumes-abort", Safety:
         "A recovery aborts what is still in doubt somewhere, although a group has committed it.";

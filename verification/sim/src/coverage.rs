@@ -201,6 +201,7 @@ const BACKUPS: &[&str] = &[
     "restore continued",
     "leader crashed after a restore",
     "retry after a restore",
+    "revision after a restore",
 ];
 
 /// The kinds of the bookkeeper's questions. Only answers that are not empty count.
@@ -212,6 +213,19 @@ const BOOKS: &[&str] = &[
     "empty page before the end",
     "read after a restore",
     "stranger denied",
+];
+
+/// What clients do with revisions, lifetimes and lists of keys.
+const KEYS: &[&str] = &[
+    "put with a lifetime",
+    "current revision",
+    "stale revision",
+    "unrecorded write",
+    "unrecorded write repeated",
+    "payment under a lock",
+    "payment of a deposed holder",
+    "list",
+    "list during a move",
 ];
 
 /// What disasters take, and the kinds of findings of their recoveries.
@@ -299,6 +313,8 @@ pub enum CoverageKind {
     Books,
     /// The runs in which it has read each kind.
     BooksSeeds,
+    /// What clients have done with revisions, lifetimes and lists of keys.
+    Key,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -307,7 +323,7 @@ pub enum CoverageKind {
 
 impl CoverageKind {
     /// Every kind, in the order of the report.
-    pub const ALL: [CoverageKind; 34] = [
+    pub const ALL: [CoverageKind; 35] = [
         CoverageKind::Fault,
         CoverageKind::Point,
         CoverageKind::Stall,
@@ -340,6 +356,7 @@ impl CoverageKind {
         CoverageKind::PaymentSeeds,
         CoverageKind::Books,
         CoverageKind::BooksSeeds,
+        CoverageKind::Key,
         CoverageKind::Timer,
         CoverageKind::Event,
     ];
@@ -378,6 +395,7 @@ impl CoverageKind {
             CoverageKind::PaymentSeeds => "seeds with a committed",
             CoverageKind::Books => "reports, lists and events",
             CoverageKind::BooksSeeds => "seeds that have read",
+            CoverageKind::Key => "revisions, lifetimes and lists of keys",
             CoverageKind::Timer => "timers",
             CoverageKind::Event => "events",
         }
@@ -420,6 +438,7 @@ impl CoverageKind {
             CoverageKind::PaymentSeeds => COMMITS.to_vec(),
             CoverageKind::Books => [READINGS, BOOKS].concat(),
             CoverageKind::BooksSeeds => READINGS.to_vec(),
+            CoverageKind::Key => KEYS.to_vec(),
             CoverageKind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             CoverageKind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }

@@ -41,7 +41,7 @@ fn short() -> Key {
 }
 
 fn put(part: usize, bytes: usize) -> Put {
-    Put { key: key(part), value: Value::new(vec![b'v'; bytes]).expect("it has at most the maximum length") }
+    Put::new(key(part), Value::new(vec![b'v'; bytes]).expect("it has at most the maximum length"))
 }
 
 /// The most scans that a transaction may have beside one other operation. Each returns only the key at which to

@@ -11,7 +11,8 @@ use drachma_protocol::message::client::{RefusalReason, Response, TransactionDone
 use drachma_protocol::message::cut::{StateCheck, TrialBalance};
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{
-    Account, ChangeFilter, Chart, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer, TxnName,
+    Account, ChangeFilter, Chart, CreateResult, KeyList, NewAccount, Operation, Outcome, Reply, Revision, ScanRows,
+    Transaction, Transfer, TxnName,
 };
 use drachma_protocol::stream::ChangeWindow;
 use drachma_protocol::stream::report::{ReportSums, SortedAccounts, SortedRequest, SumsRequest};
@@ -174,6 +175,20 @@ pub struct TransactionAnswer {
     /// The response says that the transaction had been executed before.
     pub replayed: bool,
     pub replies: Option<Vec<Reply>>,
+    /// The revision of the keys that it has written. The histories of real clients do not have it.
+    pub revision: Option<Revision>,
+}
+
+impl TransactionAnswer {
+    pub fn new(at: u64, outcome: Outcome, done: &TransactionDone) -> TransactionAnswer {
+        TransactionAnswer {
+            at,
+            outcome,
+            replayed: done.replayed,
+            replies: done.replies.clone(),
+            revision: done.revision,
+        }
+    }
 }
 
 /// A transaction as its client saw it.
@@ -191,9 +206,10 @@ pub struct TransactionRecord {
 }
 
 impl TransactionRecord {
-    /// Whether it has a single outcome. Transactions that only read in one group are executed again for every request.
+    /// Whether it has a single outcome. Those that only read in one group, and unrecorded ones, are executed again for
+    /// every request.
     pub fn is_recorded(&self) -> bool {
-        self.coordinated || self.transaction.writes()
+        !self.transaction.is_unrecorded && (self.coordinated || self.transaction.writes())
     }
 
     /// Every final response with its time, in no particular order.
@@ -233,6 +249,27 @@ pub struct QueryRecord {
     pub invoked: u64,
     /// When its last response arrived.
     pub completed: u64,
+}
+
+/// A page of a list of keys, merged from those of the groups.
+#[derive(Clone, Debug)]
+pub struct KeyListRecord {
+    pub client: u32,
+    pub list: KeyList,
+    /// `None` if the groups did not have each shard once, because one was moving.
+    pub found: Option<ScanRows>,
+    /// When its first request was sent.
+    pub invoked: u64,
+    /// When its last response arrived.
+    pub completed: u64,
+}
+
+/// A request for a list of keys has arrived at a node on which its user may read only some parts.
+#[derive(Clone, Debug)]
+pub struct BoundedKeyList {
+    pub client: u32,
+    pub at: u64,
+    pub parts: Vec<String>,
 }
 
 /// A request that is malformed or was sent to the wrong group.
@@ -432,6 +469,10 @@ pub struct History {
     pub bounded_reads: Vec<(u64, AccountId, u32)>,
     /// In the order in which they ended.
     pub queries: Vec<QueryRecord>,
+    /// In the order in which they ended.
+    pub key_lists: Vec<KeyListRecord>,
+    /// In the order of their arrival.
+    pub bounded_key_lists: Vec<BoundedKeyList>,
     /// In the order of their responses, including those of snapshots.
     pub reads: Vec<ReadRecord>,
     /// In the order of their responses.
@@ -494,7 +535,7 @@ impl History {
         }
     }
 
-    /// The same for a transaction, unless it only reads within one group: those are executed again for every request.
+    /// The same for a transaction, unless it is executed again for every request.
     pub fn record_first_response(&mut self, request: (u64, u64), txn: TxnId, done: &TransactionDone) {
         let is_recorded = self.transaction(txn).is_some_and(|record| record.is_recorded());
         if is_recorded && done.result.is_outcome() && !done.replayed {
@@ -553,7 +594,7 @@ impl History {
         let settled = Vec::new();
         let new =
             || TransactionRecord { transaction: transaction.clone(), coordinated: false, invoked, answers, settled };
-        let answer = TransactionAnswer { at, outcome, replayed: done.replayed, replies: done.replies.clone() };
+        let answer = TransactionAnswer::new(at, outcome, done);
         self.payments.entry(txn).or_insert_with(new).answers.push(answer);
         if !done.replayed {
             self.first_responses.entry(txn).or_default().insert(request);

@@ -55,6 +55,7 @@ impl Plan {
         swarm.bit_rot.gap = swarm.bit_rot.gap.filter(|_| !swarm.kinds.is_empty() || side_rng.chance(50));
         swarm.shape.parts = pick(&mut side_rng, &[1, 1, 1, 2, 4]);
         swarm.shape.erasure = pick(&mut Rng::new(self.seed ^ 0x0065_7261_7375_7265), &[0, 0, 0, 0, 0, 0, 1, 2]);
+        swarm.clients.revisions = pick(&mut Rng::new(self.seed ^ 0x7265_7669_7369_6f6e), &[0, 0, 0, 10, 10, 25, 60]);
         let mut side_rng = Rng::new(self.seed ^ 0x696e_6974);
         swarm.late_founders = side_rng.chance(30).then(|| pick(&mut side_rng, &[3_000, 20_000, 100_000]));
         swarm.shape.leader_zone = (swarm.shape.zones > 3).then_some(2);
@@ -229,6 +230,7 @@ const KNOBS: &[Knob] = &[
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
     knob("reads", 100, |s| s.clients.reads, |s, n| s.clients.reads = n),
     knob("keys", 100, |s| s.clients.keys, |s, n| s.clients.keys = n),
+    knob("revisions", 100, |s| s.clients.revisions, |s, n| s.clients.revisions = n),
     knob("pending", 100, |s| s.clients.pending_accounts, |s, n| s.clients.pending_accounts = n),
     knob("levels", 100, |s| s.clients.levels, |s, n| s.clients.levels = n),
     knob("names", 100, |s| s.clients.names, |s, n| s.clients.names = n),
@@ -322,6 +324,7 @@ disasters=N (pretended losses of disks, each with a recovery) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \
+revisions=N (percent of operations with revisions, lifetimes, locks and lists of keys) \
 pending=N (percent of operations with holds, chains and closed accounts) \
 keys=N (percent of the remaining operations that use keys) reads=N (percent of the rest that read) \
 levels=N (percent of operations with a consistency level) \

@@ -207,7 +207,7 @@ pub fn overrides(bug: Bug) -> Overrides {
     // In a stuck cluster, the bookkeeper may circle for minutes before that counts as a failure.
     let books = if bug.impact() == BugImpact::Liveness { "books=0" } else { "" };
     // These lists choose the length of a run, and reduce the cluster where the bug allows it.
-    format!("size=large,stalls=0,delays=0,{list},{books}").parse().expect("it is a valid list")
+    format!("size=large,stalls=0,delays=0,revisions=0,{list},{books}").parse().expect("it is a valid list")
 }
 
 /// The damage that shows a bug of healing.
@@ -289,7 +289,15 @@ fn focus_for(bug: Bug) -> Option<String> {
     const CLOSINGS: &str = "groups=2,clients=1,operations=5,payments=500000,controls=300000,safety=10s";
     // Clients pause for about a second after each operation, so they only reach their pace with as many in flight.
     const CROWD: &str = "clients=4,pace=40,in-flight=40";
+    const REVISIONS: &str = "kinds=none,groups=2,clients=3,pace=20,in-flight=4,revisions=100,safety=5s";
     let list = match bug {
+        Bug::RevisionUnchecked | Bug::RenewalKeepsExpiry | Bug::KeyExpiresWithoutRow => format!("{REVISIONS},groups=1"),
+        // A key must come due while a transaction across groups is in doubt.
+        Bug::KeyExpiresWhileLocked => format!("{REVISIONS},loss=50"),
+        Bug::ExpiriesStayBehind | Bug::ListMissesShard => {
+            format!("{REVISIONS},shard-moves=200000,account-moves=0")
+        }
+        Bug::RevisionsIgnoreRestores => format!("{REVISIONS},groups=1,stream=40000,restore=1"),
         // Lost messages keep transactions in doubt for longer.
         Bug::ConditionUnlocked | Bug::ScanUnlocked | Bug::QueryInDoubt | Bug::VersionsStay => {
             format!("{ACROSS},loss=50,keys=100")

@@ -141,7 +141,7 @@ fn end(line: HistoryLine, asked: OpenRequest, history: &mut History) -> Result<(
         OpenRequest::Transfer(transfer) => drop(history.answer(at, TxnId::from(&transfer), outcome)),
         OpenRequest::Transaction(txn) => {
             let replayed = replayed.ok_or("no `replayed`")?;
-            history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies });
+            history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies, revision: None });
         }
         OpenRequest::Cancel(txn) => {
             history.answer(at, txn, outcome);

@@ -67,6 +67,11 @@ impl Rights {
         self.ledger.filter(|_| !self.roles.contains(&UserRole::Operator))
     }
 
+    /// The only parts of keys that the user may read, if there is such a bound.
+    pub fn only_readable_parts(&self) -> Option<&Vec<String>> {
+        self.keys.as_ref().filter(|_| !self.roles.contains(&UserRole::Operator))
+    }
+
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
     pub fn at(seed: u64, period: u64, client: u32, node: NodeId, now: u64, shape: &ClusterShape) -> Rights {
         use UserRole::{Forcer, Importer, Manager, Operator, Poster, Reader};

@@ -5,6 +5,7 @@
 //! key, however soon the replicas drop them. The submodules check:
 //!
 //! - [`replay`]: the serial order, at the end of the run;
+//! - `revisions`: the revisions and the expiry of keys, and reads and lists of them;
 //! - `windows`: what the change stream has delivered;
 //! - `backups`: what the stream's follower has stored;
 //! - `books`: reports, lists and events;
@@ -20,6 +21,7 @@ mod controls;
 pub mod recovery;
 pub mod replay;
 pub mod restored;
+mod revisions;
 pub(crate) mod waits;
 mod windows;
 
@@ -35,16 +37,17 @@ use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor,
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{
-    Account, Action, Change, ChangeContent, Condition, Key, Posting, Sides, UserName, Value,
+    Account, Action, Change, ChangeContent, Condition, Key, KeyEntry, Posting, Sides, UserName,
 };
 use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::{Checker, ChosenEntry, FinalState, SentReply, Verdict};
+use super::{Checker, ChosenEntry, FinalState, SentMessage, SentReply, Verdict};
 use crate::faults::Swarm;
 use crate::shape::ClusterShape;
 use recovery::{Disaster, OldCopyRecovery, Recoveries};
 use replay::{ReplayState, SerialOrder};
+use revisions::{Application, KeyHistory};
 
 /// Checks timestamps and watermarks, and everything that is read at a cut.
 #[derive(Default)]
@@ -56,6 +59,9 @@ pub struct Cut {
     order: SerialOrder,
     /// Every change in each queue of each shard's keys, by its number.
     key_changes: BTreeMap<(ShardId, Option<UserName>), Vec<Change>>,
+    key_history: KeyHistory,
+    /// The simulated time of the latest message, in microseconds.
+    now: u64,
     /// The source's last watermark before each committed move.
     handed_over: BTreeMap<MoveId, Moment>,
     /// The latest moment of the yes votes on each attempt.
@@ -92,7 +98,7 @@ fn accounts(ledger: &Ledger) -> Vec<(AccountId, Account)> {
     accounts
 }
 
-fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
+pub(crate) fn keys(ledger: &Ledger) -> Vec<(Key, KeyEntry)> {
     let mut keys = Vec::new();
     let mut call = KeysCall { shard: ShardId(0), from: None, limit: 1000 };
     loop {
@@ -216,6 +222,7 @@ impl Cut {
             ApplyOutput::Txn(TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, at, .. }) => {
                 let latest = self.votes.entry((txn, attempt)).or_insert(at);
                 *latest = latest.latest(at);
+                self.key_history.note_vote(txn, at.date);
             }
             ApplyOutput::Txn(TxnOutput::Decided { txn, attempt, verdict, at, .. }) => {
                 let voted = self.votes.remove(&(txn, attempt));
@@ -266,7 +273,9 @@ impl Cut {
     fn apply_and_check(&mut self, ledger: &mut Ledger, chosen: &ChosenEntry<'_>) -> Verdict {
         let watermark = ledger.timeline().watermark();
         let epoch = ledger.view().map().epoch;
+        let date = ledger.date().max(chosen.entry.date);
         let (changes, outputs) = self.apply(ledger, chosen)?;
+        self.key_history.add(&changes, &Application { not_before: self.now, dates: date..=ledger.date().max(date) })?;
         if is_before(ledger.timeline().watermark(), watermark) {
             return Err(format!("its watermark goes back from {watermark:?} to {:?}", ledger.timeline().watermark()));
         }
@@ -320,6 +329,11 @@ impl Checker for Cut {
         Ok(())
     }
 
+    fn on_message(&mut self, sent: &SentMessage<'_>) -> Verdict {
+        self.now = sent.at;
+        Ok(())
+    }
+
     fn on_request_copy(&mut self, _client: u32, correlation: u64, request: &Request) -> Verdict {
         if let (Call::Command(command), Some(shape)) = (&request.call, &self.shape) {
             self.waits.on_request_copy(command, &shape.map);
@@ -370,8 +384,12 @@ impl Checker for Cut {
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
         self.order.check_equal(&kept)?;
         self.order.replay(self.opening.clone(), &self.conditions, end)?.check_equal(&last)?;
-        self.recoveries.iter().try_for_each(|recoveries| recoveries.check(end))?;
         let all = self.order.changes();
+        // The tests of other checkers make up histories without logs.
+        if !self.ledgers.is_empty() {
+            self.key_history.check(end.history, &all)?;
+        }
+        self.recoveries.iter().try_for_each(|recoveries| recoveries.check(end))?;
         books::check(&all, &self.opening, end.history)?;
         if end.history.backup.is_empty() {
             return Ok(());

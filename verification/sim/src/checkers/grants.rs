@@ -15,8 +15,8 @@ use drachma_protocol::model::Permission::{
 };
 use drachma_protocol::model::UserRole::{self, Forcer, Importer, Manager, Only, Operator, Poster};
 use drachma_protocol::model::{
-    CreateResult, Flags, ItemResult, Label, NewAccount, Operation, Outcome, PlaceHold, Reason, RecordReply, Reply,
-    Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
+    CreateResult, Flags, ItemResult, Key, KeyPage, Label, NewAccount, Operation, Outcome, PlaceHold, Reason,
+    RecordReply, Reply, Subject, Transaction, Transfer, TransferResult, TxnName, Update, UpdateRecord, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
@@ -83,6 +83,12 @@ fn has_ledger(rights: &Rights, needed: Permission, ledger: Option<u32>) -> bool 
     has_permission(rights, needed, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
 }
 
+fn has_part(rights: &Rights, needed: Permission, key: &Key) -> bool {
+    has_permission(rights, needed, || {
+        rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
+    })
+}
+
 fn has_name(rights: &Rights, needed: Permission, name: &TxnName) -> bool {
     has_permission(rights, needed, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
 }
@@ -94,7 +100,7 @@ fn subject_of(call: &CancelCall) -> Subject<'_> {
 
 fn access_of(operation: &Operation) -> Permission {
     match operation {
-        Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Read,
+        Operation::Get(_) | Operation::Scan(_) | Operation::Keys(_) | Operation::Read(_) | Operation::List(_) => Read,
         _ => Write,
     }
 }
@@ -179,9 +185,7 @@ impl Grants {
             Subject::Account(account) if account.is_name_home() => false,
             Subject::Account(account) => has_ledger(rights, needed, self.ledgers.get(&account).copied()),
             Subject::Key(key) if key.ledger().is_some() => has_ledger(rights, needed, key.ledger()),
-            Subject::Key(key) => has_permission(rights, needed, || {
-                rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
-            }),
+            Subject::Key(key) => has_part(rights, needed, key),
             Subject::Name(name) => {
                 let ledger = name.home_ledger().or_else(|| self.ledgers.get(&name.home()?).copied());
                 has_name(rights, needed, name) && (needed == Read || has_ledger(rights, needed, ledger))
@@ -258,6 +262,10 @@ impl Arrival {
         let reads = |ledger: &u32| has_ledger(&self.rights, Read, Some(*ledger));
         match shown {
             Reply::Account(account) => reads(&account.ledger),
+            Reply::Keys(KeyPage { found, .. }) => {
+                let mut keys = found.rows.iter().map(|(key, _)| key).chain(&found.next);
+                keys.all(|key| has_part(&self.rights, Read, key))
+            }
             Reply::Record(RecordReply::Found(record, by)) => {
                 let is_shown = by.is_none() || has_ledger(&self.rights, Authors, None);
                 is_shown && has_name(&self.rights, Read, &record.name) && record.ledgers.iter().all(reads)

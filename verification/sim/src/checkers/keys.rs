@@ -8,6 +8,8 @@
 //! that held counts as a read. The other kinds of keys have invariants that must hold in every read and at the end: the
 //! ring is intact, exchanged numbers are all present, and keys that are always written together in all groups have
 //! equal values.
+//!
+//! Revisions, expiry and lists need the true changes of keys, so [`cut`](super::cut) checks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,12 +114,18 @@ fn check_replies_kept(history: &History) -> Verdict {
 fn is_possible(transaction: &Transaction, reason: Reason) -> bool {
     match reason {
         Reason::Condition => !transaction.conditions.is_empty(),
+        // Enough appended digits make a value too long for a number.
+        Reason::NotANumber | Reason::Overflow if transaction.operations.iter().any(adds_to_timed_key) => true,
         Reason::NotANumber | Reason::TooLarge => must_be_rejected(transaction),
         Reason::Cancelled => true,
         Reason::HoldsLimit | Reason::Other => super::pending::begins_holds(transaction),
         // An account without sufficient funds cannot pay.
         _ => transaction.operations.iter().any(|operation| matches!(operation, Operation::Transfer(_))),
     }
+}
+
+fn adds_to_timed_key(operation: &Operation) -> bool {
+    matches!(operation, Operation::Add(add) if KeyRange::of(&add.key) == Some(KeyRange::Timed))
 }
 
 /// Whether it adds to a value that is not a number, or appends to one of the maximum size.
@@ -312,7 +320,7 @@ impl<'a> Analysis<'a> {
                 (Operation::Append(put), Reply::Length(length)) => {
                     self.check_append_position(put, *length).map_err(context)?
                 }
-                (Operation::Add(add), Reply::Number(number)) => {
+                (Operation::Add(add), Reply::Number(number)) if !adds_to_timed_key(operation) => {
                     let versions = self.versions.entry(add.key.clone()).or_default();
                     if *number < 1 || versions.writers.insert(*number as u64, node).is_some() {
                         return Err(context(format!("{:?} had the number {number} twice, or out of order", add.key)));
@@ -334,7 +342,9 @@ impl<'a> Analysis<'a> {
         all.extend(transaction.conditions.iter().filter_map(is));
         for (operation, reply) in transaction.operations.iter().zip(replies) {
             match (operation, reply) {
-                (Operation::Get(key), Reply::Value(value)) => all.push((key.clone(), value.clone())),
+                (Operation::Get(key), Reply::Value(entry)) => {
+                    all.push((key.clone(), entry.clone().map(|entry| entry.value)))
+                }
                 (Operation::Swap(swap), Reply::Swapped(held)) => {
                     all.push((swap.left.clone(), held.left.clone()));
                     all.push((swap.right.clone(), held.right.clone()));
@@ -343,11 +353,11 @@ impl<'a> Analysis<'a> {
                     if let Some(wrong) = rows.rows.iter().find(|(key, _)| !scan.covers(key)) {
                         return Err(format!("{scan:?} found {wrong:?}"));
                     }
-                    let found: BTreeMap<&Key, &Value> = rows.rows.iter().map(|(key, value)| (key, value)).collect();
+                    let found: BTreeSet<&Key> = rows.rows.iter().map(|(key, _)| key).collect();
                     let read = |key: &Key| scan.covers(key) && rows.next.as_ref().is_none_or(|next| key < next);
-                    let known = self.final_values.keys().copied().filter(|key| read(key) && !found.contains_key(key));
+                    let known = self.final_values.keys().copied().filter(|key| read(key) && !found.contains(key));
                     all.extend(known.map(|key| (key.clone(), None)));
-                    all.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
+                    all.extend(rows.rows.iter().map(|(key, entry)| (key.clone(), Some(entry.value.clone()))));
                 }
                 _ => {}
             }

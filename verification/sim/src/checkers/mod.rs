@@ -38,6 +38,7 @@
 //! - The invariants of the workloads hold ([`workloads`])
 //! - Timestamps order all changes; watermarks, trial balances and complete periods hold; no change of a key is lost
 //!   unnoticed ([`cut`])
+//! - Revisions rise, and reads and lists of keys are linearizable with them; keys expire only when due ([`cut`])
 //! - Reports, sorted accounts, lists of transactions and events equal a replay ([`cut`])
 //! - A recovery after a lost majority keeps its promises ([`cut::recovery`])
 //! - No cycle of waits forms, and a request is blocked at most once ([`cut`])

@@ -138,20 +138,23 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// The ids in the request.
+    /// The ids in the request that get an outcome.
     pub(super) fn txns(&self) -> Vec<TxnId> {
         match &self.body {
             RequestBody::Transfers { transfers, .. } => transfers.iter().map(TxnId::from).collect(),
             RequestBody::Cancel { txn, .. } => vec![*txn],
+            RequestBody::Transaction { transaction, .. } if transaction.is_unrecorded => Vec::new(),
             // Read-only transactions within one group are not recorded under their ids.
             RequestBody::Transaction { kind, txn, transaction, .. }
                 if transaction.writes() || kind.is_coordinated() =>
             {
                 vec![*txn]
             }
-            RequestBody::Transactions { transactions, .. } => {
-                transactions.iter().filter(|(_, transaction)| transaction.writes()).map(|(txn, _)| *txn).collect()
-            }
+            RequestBody::Transactions { transactions, .. } => transactions
+                .iter()
+                .filter(|(_, transaction)| transaction.writes() && !transaction.is_unrecorded)
+                .map(|(txn, _)| *txn)
+                .collect(),
             _ => Vec::new(),
         }
     }

@@ -71,13 +71,15 @@ impl Client {
     /// Asks a random node for its map, unless the client has just done so.
     pub(super) fn ask_for_groups(&mut self, now: u64) {
         if self.options.members_change && self.known_groups.is_due(now) {
-            let request = Request {
-                group: GroupId::NONE,
-                call: Call::Map(MapCall { epoch: self.map.epoch, accounts: Vec::new() }),
-            };
-            let node = pick(&mut self.rng, &self.shape.nodes());
-            self.actions.push(ClientAction::Send { node, correlation: MAP_CORRELATION, request });
+            self.ask_for_map();
         }
+    }
+
+    pub(super) fn ask_for_map(&mut self) {
+        let call = Call::Map(MapCall { epoch: self.map.epoch, accounts: Vec::new() });
+        let request = Request { group: GroupId::NONE, call };
+        let node = pick(&mut self.rng, &self.shape.nodes());
+        self.actions.push(ClientAction::Send { node, correlation: MAP_CORRELATION, request });
     }
 
     /// Gives up a request that only a closed group could answer. Returns whether it did.

@@ -15,6 +15,7 @@ pub const SWAP_KEYS: usize = 5;
 pub const LISTS: u64 = 3;
 pub const COUNTERS: u64 = 2;
 pub const UNORDERED_KEYS: u64 = 3;
+pub const TIMED_KEYS: u64 = 3;
 /// Maximum number of attempts to find a part that belongs to a group.
 const TRIES: u32 = 100_000;
 
@@ -34,10 +35,14 @@ pub enum KeyRange {
     Swapped,
     /// Any use.
     Unordered,
+    /// A short number, often with a lifetime, that any write may change.
+    Timed,
+    /// A lock: a token of its holder, with a lifetime.
+    Lock,
 }
 
 impl KeyRange {
-    const ALL: [(KeyRange, u8); 7] = [
+    const ALL: [(KeyRange, u8); 9] = [
         (KeyRange::List, b'l'),
         (KeyRange::Counter, b'c'),
         (KeyRange::Chain, b'h'),
@@ -45,6 +50,8 @@ impl KeyRange {
         (KeyRange::Ring, b'r'),
         (KeyRange::Swapped, b's'),
         (KeyRange::Unordered, b'x'),
+        (KeyRange::Timed, b't'),
+        (KeyRange::Lock, b'm'),
     ];
 
     /// The purpose of a key; `None` if it is not a client's key.

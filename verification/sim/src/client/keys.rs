@@ -72,7 +72,7 @@ impl Client {
         }
     }
 
-    fn token(&mut self) -> Value {
+    pub(super) fn token(&mut self) -> Value {
         Value::new(self.rng.next_u64().to_be_bytes()[..TOKEN_BYTES].to_vec()).expect("a token is short")
     }
 
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Draws the indexes of the key parts, and so the groups, that an operation may use.
-    fn draw_parts(&mut self) -> Vec<usize> {
+    pub(super) fn draw_parts(&mut self) -> Vec<usize> {
         let all = self.key_ranges.parts.len();
         let most = if self.rng.chance(self.options.keys_across) { 3 } else { 1 };
         let first = self.rng.below(all as u64) as usize;
@@ -103,7 +103,7 @@ impl Client {
         for _ in 0..between(&mut self.rng, 1, 4) {
             let key = self.list(now, &indexes);
             operations.push(match self.rng.below(20) {
-                0..10 => Operation::Append(Put { key, value: self.token() }),
+                0..10 => Operation::Append(Put::new(key, self.token())),
                 10..16 => Operation::Get(key),
                 16..18 => self.scan(&indexes),
                 18 => Operation::Read(self.transfers.account()),
@@ -153,7 +153,7 @@ impl Client {
         for (unchanged, changed) in [(0, 1), (1, 0)] {
             let key = keys[unchanged].clone();
             let value = seen[unchanged].clone();
-            let append = Put { key: keys[changed].clone(), value: self.token() };
+            let append = Put::new(keys[changed].clone(), self.token());
             self.transact(
                 now,
                 vec![Condition::Is(KeyCondition { key, value })],
@@ -176,7 +176,7 @@ impl Client {
         let index = self.rng.below(keys.len() as u64) as usize;
         let condition = Condition::Is(KeyCondition { key: keys[index].clone(), value: known });
         let value = self.token();
-        let operations = keys.into_iter().map(|key| Operation::Put(Put { key, value: value.clone() })).collect();
+        let operations = keys.into_iter().map(|key| Operation::Put(Put::new(key, value.clone()))).collect();
         self.transact(now, vec![condition], operations, history);
     }
 
@@ -191,7 +191,7 @@ impl Client {
             return self.transact(now, Vec::new(), vec![Operation::Swap(swap)], history);
         }
         let value = self.token();
-        let put = |key: Key| Operation::Put(Put { key, value: value.clone() });
+        let put = |key: Key| Operation::Put(Put::new(key, value.clone()));
         let operations = self.key_ranges.everywhere(KeyRange::Broadcast).into_iter().map(put).collect();
         self.transact(now, Vec::new(), operations, history);
     }
@@ -214,7 +214,7 @@ impl Client {
         let second = next(first);
         let third = next(second);
         let is = |of: usize| Condition::Is(KeyCondition { key: keys[of].clone(), value: seen[of].clone() });
-        let put = |of: usize, to: usize| Operation::Put(Put { key: keys[of].clone(), value: Value::from(to as i64) });
+        let put = |of: usize, to: usize| Operation::Put(Put::new(keys[of].clone(), Value::from(to as i64)));
         let conditions = [first, second, third].map(is).to_vec();
         let operations = vec![put(first, third), put(second, next(third)), put(third, second)];
         self.transact(now, conditions, operations, history);
@@ -240,9 +240,8 @@ impl Client {
     /// Sets several keys, if none of them exists.
     fn initialize_keys(&mut self, now: u64, keys: &[Key], value: impl Fn(usize) -> usize, history: &mut History) {
         let absent = |key: &Key| Condition::Is(KeyCondition { key: key.clone(), value: None });
-        let put = |(number, key): (usize, &Key)| {
-            Operation::Put(Put { key: key.clone(), value: Value::from(value(number) as i64) })
-        };
+        let put =
+            |(number, key): (usize, &Key)| Operation::Put(Put::new(key.clone(), Value::from(value(number) as i64)));
         // The known values may be outdated, so forget them.
         for key in keys {
             self.known_values.remove(key);
@@ -287,9 +286,9 @@ impl Client {
         let index = self.pick_part(&indexes);
         let number = self.rng.below(UNORDERED_KEYS);
         let key = self.key_ranges.key(index, KeyRange::Unordered, number);
-        let put = Operation::Put(Put { key: key.clone(), value: self.token() });
+        let put = Operation::Put(Put::new(key.clone(), self.token()));
         let other = self.list(now, &indexes);
-        let beside = Operation::Append(Put { key: other, value: self.token() });
+        let beside = Operation::Append(Put::new(other, self.token()));
         let operations = match self.rng.below(10) {
             0..4 => vec![put, Operation::Get(key)],
             4..7 => vec![Operation::Delete(key), beside],
@@ -297,8 +296,8 @@ impl Client {
             _ => {
                 let large = Value::new(vec![b'x'; drachma_protocol::model::VALUE_LIMIT]);
                 let value = large.expect("a value may have so many bytes");
-                let append = Operation::Append(Put { key: key.clone(), value: Value::from(1) });
-                vec![beside, Operation::Put(Put { key, value }), append]
+                let append = Operation::Append(Put::new(key.clone(), Value::from(1)));
+                vec![beside, Operation::Put(Put::new(key, value)), append]
             }
         };
         self.transact(now, Vec::new(), operations, history);
@@ -316,11 +315,17 @@ impl Client {
         let mut keys = self.key_ranges.everywhere(KeyRange::Unordered).into_iter();
         let Some(key) = keys.find(|key| account.is_some() || self.map.shard_of_key(key) == shard) else { return };
         let operation =
-            if self.rng.chance(50) { Operation::Delete(key) } else { Operation::Put(Put { key, value: self.token() }) };
+            if self.rng.chance(50) { Operation::Delete(key) } else { Operation::Put(Put::new(key, self.token())) };
         self.transact(now, Vec::new(), account.map(Operation::Read).into_iter().chain([operation]).collect(), history);
     }
 
-    fn transact(&mut self, now: u64, conditions: Vec<Condition>, operations: Vec<Operation>, history: &mut History) {
+    pub(super) fn transact(
+        &mut self,
+        now: u64,
+        conditions: Vec<Condition>,
+        operations: Vec<Operation>,
+        history: &mut History,
+    ) {
         let transaction = Transaction::new(TransferId(self.rng.next_u128()), conditions, operations);
         let transaction = maybe_named(self, transaction);
         self.submit(now, transaction, history);
@@ -330,8 +335,12 @@ impl Client {
     pub(super) fn submit(&mut self, now: u64, transaction: Transaction, history: &mut History) {
         self.await_transaction(&transaction);
         let across = self.map.participants(&transaction).is_cross_group();
-        // A transaction within one group may be coordinated, too.
-        let kind = if across || self.rng.chance(5) { CommandKind::TransactionAcross } else { CommandKind::Transaction };
+        // A transaction within one group may be coordinated, too, unless it is unrecorded.
+        let kind = if across || !transaction.is_unrecorded && self.rng.chance(5) {
+            CommandKind::TransactionAcross
+        } else {
+            CommandKind::Transaction
+        };
         let txn = transaction.txn(&self.shape.map);
         history.transact(now, txn, &transaction, kind == CommandKind::TransactionAcross);
         batching::send(self, now, kind, transaction);
@@ -365,11 +374,8 @@ impl Client {
         for (index, (txn, transaction)) in (0..).zip(asked.clone()) {
             let listed = done.items.iter().find(|item| item.index == index).map(|item| item.done.clone());
             let done = listed.unwrap_or_else(|| TransactionDone {
-                result: TransferResult::Done(Outcome::Committed),
-                replayed: false,
                 replies: Some(vec![Reply::Done(Nothing {}); transaction.operations.len()]),
-                decision: None,
-                waited_for: None,
+                ..TransferResult::Done(Outcome::Committed).into()
             });
             let done = batching::with_replies(across, &transaction, done);
             history.record_first_response((self.number, number as u64 * super::MAX_COPIES), txn, &done);
@@ -404,8 +410,8 @@ impl Client {
                 self.learn(operation, reply);
             }
         }
-        let answer = TransactionAnswer { at: now, outcome, replayed: done.replayed, replies: done.replies.clone() };
-        history.answer_transaction(txn, answer);
+        history.answer_transaction(txn, TransactionAnswer::new(now, outcome, done));
+        self.follow_revisions(now, txn, history);
         // A conflict does not tell the outcome of a name, whose own content may have been abandoned.
         if done.result.is_outcome() || !txn.first.is_name_home() {
             self.orphans.remove(&txn);
@@ -417,14 +423,18 @@ impl Client {
         Some(outcome)
     }
 
-    /// Remembers the value of a key.
+    /// Remembers the values and revisions that a reply shows.
     fn learn(&mut self, operation: &Operation, reply: &Reply) {
         match (operation, reply) {
-            (Operation::Get(key), Reply::Value(value)) => {
-                self.known_values.insert(key.clone(), value.clone());
+            (Operation::Get(key), Reply::Value(entry)) => {
+                self.known_values.insert(key.clone(), entry.clone().map(|entry| entry.value));
+                self.revisions.learn(key, entry.as_ref());
             }
             (Operation::Scan(_), Reply::Rows(rows)) => {
-                self.known_values.extend(rows.rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
+                for (key, entry) in &rows.rows {
+                    self.known_values.insert(key.clone(), Some(entry.value.clone()));
+                    self.revisions.learn(key, Some(entry));
+                }
             }
             _ => {}
         }
@@ -473,7 +483,7 @@ impl Client {
         }
         let index = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
         let key = self.list(now, &[index]);
-        transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
+        transaction.operations.push(Operation::Append(Put::new(key, self.token())));
         let across = self.map.participants(&transaction).is_cross_group();
         let kind = if across { CommandKind::TransactionAcross } else { kind };
         let group = self.group_of(txn.first);
@@ -499,7 +509,7 @@ impl Client {
         let group = self.key_ranges.parts[index].0;
         let here = self.list(now, &[index]);
         let there = self.list(now, &[index + 1]);
-        let mut append = |key| Operation::Append(Put { key, value: self.token() });
+        let mut append = |key| Operation::Append(Put::new(key, self.token()));
         let here = append(here);
         let there = append(there);
         let id = TransferId(self.rng.next_u128());
@@ -596,7 +606,9 @@ impl Client {
 
     /// Handles the result of one group.
     pub(super) fn end_query_part(&mut self, now: u64, part: &JobPart, end: PartResult, history: &mut History) {
-        let Some(read) = self.multi_group_reads.get_mut(&part.job) else { return };
+        let Some(read) = self.multi_group_reads.get_mut(&part.job) else {
+            return self.end_list_part(now, part, end, history);
+        };
         read.open_parts -= 1;
         match end {
             PartResult::Queried(Some(found)) => {

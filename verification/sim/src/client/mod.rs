@@ -17,6 +17,7 @@ mod exchange;
 pub(crate) mod groups;
 mod hostile;
 mod jobs;
+mod key_lists;
 pub mod key_ranges;
 mod keys;
 mod levels;
@@ -25,6 +26,7 @@ pub mod names;
 mod options;
 pub(crate) mod owners;
 pub mod pending_accounts;
+pub(crate) mod revisions;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,12 +52,14 @@ use crate::shape::ClusterShape;
 use client_accounts::ClientAccounts;
 use exchange::{Exchange, JobPart, RequestBody, outcomes};
 use jobs::{Job, PartResult};
+use key_lists::KeyListing;
 use key_ranges::KeyRanges;
 use keys::MultiGroupRead;
 use levels::ReadSession;
 pub use options::ClientOptions;
 use owners::PlacementCache;
 use pending_accounts::{OwnHold, PendingAccounts};
+use revisions::KnownRevisions;
 use workload::WorkloadRun;
 
 /// Maximum number of copies of a request. A correlation id is the request's number times this, plus the number of the
@@ -130,10 +134,12 @@ pub struct Client {
     jobs: BTreeMap<u64, Job>,
     last_job: u64,
     multi_group_reads: BTreeMap<u64, MultiGroupRead>,
+    key_listings: BTreeMap<u64, KeyListing>,
     // Transactions to be sent together, by their group and whether they go to its coordinator.
     batches: BTreeMap<(GroupId, bool), Vec<(TxnId, Transaction)>>,
     // The last seen values of keys.
     known_values: BTreeMap<Key, Option<Value>>,
+    revisions: KnownRevisions,
     // The client's number.
     number: u64,
     read_session: ReadSession,
@@ -187,8 +193,10 @@ impl Client {
             jobs: BTreeMap::new(),
             last_job: 0,
             multi_group_reads: BTreeMap::new(),
+            key_listings: BTreeMap::new(),
             batches: BTreeMap::new(),
             known_values: BTreeMap::new(),
+            revisions: KnownRevisions::default(),
             number: 0,
             read_session: ReadSession::default(),
             list: None,
@@ -242,6 +250,10 @@ impl Client {
             // A feature that is off draws no random number, so it does not affect the rest of the run.
             if self.options.hostile > 0 && self.rng.chance(self.options.hostile) {
                 hostile::operation(self, now, history);
+                continue;
+            }
+            if self.options.revisions > 0 && self.rng.chance(self.options.revisions) {
+                self.revision_operation(now, history);
                 continue;
             }
             if self.options.has_flurries() && self.rng.chance(self.options.flurries) {
@@ -581,7 +593,9 @@ impl Client {
         self.jobs.clear();
         self.multi_group_reads.clear();
         self.batches.clear();
+        self.key_listings.clear();
         self.known_values.clear();
+        self.revisions = KnownRevisions::default();
         self.map = PlacementCache::new(&self.shape.map);
         self.open = 0;
         self.generators = generators(&self.client_accounts, &mut self.rng);

@@ -69,6 +69,8 @@ pub struct ClientOptions {
     pub keys_across: u64,
     /// Number of lists of each group in use at a time.
     pub lists: u64,
+    /// Percentage of operations with revisions, lifetimes, locks and lists of keys.
+    pub revisions: u64,
     /// Percentage of operations with pending transfers, chains and closed accounts.
     pub pending_accounts: u64,
     /// Percentage of operations with named accounts and shared names. Unless it is 0, some other transactions get
@@ -139,8 +141,9 @@ impl ClientOptions {
             keys: pick(rng, &[0, 10, 30, 60, 100]),
             keys_across: pick(rng, &[0, 50, 100]),
             lists: between(rng, 1, 3),
-            levels: 0,  // Drawn from a separate stream.
-            hostile: 0, // Likewise.
+            levels: 0,    // Drawn from a separate stream.
+            hostile: 0,   // Likewise.
+            revisions: 0, // Likewise.
             handed_tokens: 0,
             stale_read_probes: pick(&mut own, &[0, 1000, 1000]),
             shards_move: false,

@@ -144,6 +144,9 @@ impl Client {
             self.change_key_in(now, shard, account, history);
             self.resend_recent_in(now, shard);
         }
+        if self.options.revisions > 0 {
+            self.use_revisions_in(now, shard, history);
+        }
         if self.options.names > 0 {
             names::operation(self, now, history);
         }
@@ -224,7 +227,11 @@ impl Client {
                 self.create_again(now, number, &accounts, history);
             }
             RequestBody::Query { operations, .. } => {
-                if operations.iter().all(|operation| self.group_for(operation) == group) {
+                let is_right = |operation: &Operation| match operation {
+                    Operation::Keys(list) => self.groups_for_list(list).contains(&group),
+                    _ => self.group_for(operation) == group,
+                };
+                if operations.iter().all(is_right) {
                     return false;
                 }
                 self.close(now, number, PartResult::Moved, history);

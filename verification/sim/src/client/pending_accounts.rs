@@ -283,6 +283,17 @@ impl Client {
         self.pending_transaction(now, None, Vec::new(), operations, history);
     }
 
+    /// Pays between two accounts without limits, if a condition holds.
+    pub(super) fn pay_if(&mut self, now: u64, condition: Condition, history: &mut History) {
+        let debit = pick(&mut self.rng, &self.pending_accounts.groups).1[0].id;
+        let credit = pick(&mut self.rng, &self.pending_accounts.groups).1[1].id;
+        let mut operations = vec![Operation::Transfer(Transfer { debit, credit, ..self.pending_transfer(CHAINED) })];
+        if self.rng.chance(50) {
+            operations.extend(self.creations(&operations));
+        }
+        self.pending_transaction(now, None, vec![condition], operations, history);
+    }
+
     /// Creates the accounts that the transfers use, since they may not exist yet.
     fn creations(&self, operations: &[Operation]) -> Vec<Operation> {
         let used: BTreeSet<AccountId> = operations

@@ -581,6 +581,7 @@ impl Swarm {
         clients.give_up = 0;
         clients.shared_ids = 0;
         clients.names = 0;
+        clients.revisions = 0;
         clients.bank = 0;
         clients.ledger = 0;
         clients.snapshots = 0;
@@ -617,7 +618,12 @@ impl Swarm {
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
         let has_holds = self.clients.pending_accounts + self.clients.hostile > 0 || self.payments.is_some();
-        let expiry = if has_holds { slowness * (2 * LONGEST_TIMEOUT + EXPIRY_RETRY_TIME) } else { 0 };
+        // Keys live no longer than holds.
+        let expiry = if has_holds || self.clients.revisions > 0 {
+            slowness * (2 * LONGEST_TIMEOUT + EXPIRY_RETRY_TIME)
+        } else {
+            0
+        };
         let moves = if self.clients.shards_move { MOVE_TIME + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
         let members = if self.clients.members_change { MEMBER_CHANGE_TIME + 2 * election + 2 * request } else { 0 };

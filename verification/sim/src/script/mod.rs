@@ -50,6 +50,8 @@ pub struct Script {
     pub gap: Option<u64>,
     /// Whether a continuous backup runs beside real processes, and is verified at the end.
     pub backup: bool,
+    /// Whether further clients of real processes race for locks over HTTP, and pay while they hold one.
+    pub locks: bool,
     pub steps: Vec<ScriptStep>,
 }
 

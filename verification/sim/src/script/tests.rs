@@ -51,6 +51,7 @@ fn director(steps: Vec<ScriptStep>) -> Director {
         length: 1_000_000,
         gap: None,
         backup: false,
+        locks: false,
         steps,
     };
     Director::new(&script, groups(), 5)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use drachma_protocol::model::{Condition, Key, Operation, Reply, Transaction, Value};
+use drachma_protocol::model::{Condition, Key, KeyEntry, Operation, Reply, Transaction, Value};
 
 use super::linear::KeyEffect;
 
@@ -33,15 +33,15 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
     for (index, operation) in transaction.operations.iter().enumerate() {
         let reply = replies.get(index);
         match (operation, reply) {
-            (Operation::Get(key), Some(Reply::Value(value))) => {
-                changes.entry(key).or_default().before = Some(value_text(value.as_ref()));
+            (Operation::Get(key), Some(Reply::Value(entry))) => {
+                changes.entry(key).or_default().before = Some(entry_text(entry.as_ref()));
             }
             (Operation::Scan(scan), Some(Reply::Rows(rows))) => {
                 // A scan also observes the keys that it does not return: they have no value.
                 let is_within = |key: &&Key| scan.covers(key) && rows.next.as_ref().is_none_or(|next| *key < next);
                 for key in keys.range(&scan.from..).take_while(|key| key.part() == scan.from.part()).filter(is_within) {
                     let found = rows.rows.binary_search_by(|(other, _)| other.cmp(key));
-                    changes.entry(key).or_default().before = Some(value_text(found.ok().map(|at| &rows.rows[at].1)));
+                    changes.entry(key).or_default().before = Some(entry_text(found.ok().map(|at| &rows.rows[at].1)));
                 }
             }
             (Operation::Put(put), _) => changes.entry(&put.key).or_default().set(value_text(Some(&put.value))),
@@ -70,6 +70,10 @@ pub(super) fn steps(transaction: &Transaction, replies: &[Reply], keys: &BTreeSe
 /// One character for each byte.
 fn value_text(value: Option<&Value>) -> String {
     value.map_or_else(String::new, |value| value.as_bytes().iter().map(|byte| char::from(*byte)).collect())
+}
+
+fn entry_text(entry: Option<&KeyEntry>) -> String {
+    value_text(entry.map(|entry| &entry.value))
 }
 
 impl Change {

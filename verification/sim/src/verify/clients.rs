@@ -532,11 +532,11 @@ mod tests {
     }
 
     fn put(name: &str, text: &str) -> Operation {
-        Operation::Put(Put { key: key(name), value: holds(text) })
+        Operation::Put(Put::new(key(name), holds(text)))
     }
 
     fn found(name: &str) -> Reply {
-        Reply::Value(Some(holds(name)))
+        Reply::Value(Some(holds(name).into()))
     }
 
     impl HistoryBuilder {
@@ -625,13 +625,16 @@ mod tests {
         let swap = Operation::Swap(Swap { left: a.clone(), right: b.clone() });
         let held = Reply::Swapped(SwappedValues { left: Some(holds("x")), right: Some(holds("7")) });
         history.commit(30, 2, vec![], vec![(swap, held)]);
-        let append = Operation::Append(Put { key: b.clone(), value: holds("y") });
+        let append = Operation::Append(Put::new(b.clone(), holds("y")));
         history.commit(40, 3, vec![], vec![(append, Reply::Length(2))]);
         history.commit(50, 4, vec![], vec![(Operation::Add(Add { key: a.clone(), delta: 3 }), Reply::Number(10))]);
         let is = Condition::Is(KeyCondition { key: b.clone(), value: Some(holds("xy")) });
         history.commit(60, 5, vec![is], vec![done(Operation::Delete(b.clone()))]);
         let scan = Operation::Scan(Scan { from: key("p/"), to: None, limit: 9 });
-        let rows = |rows: Vec<(Key, Value)>| Reply::Rows(ScanRows { rows, next: None });
+        let rows = |rows: Vec<(Key, Value)>| {
+            let rows = rows.into_iter().map(|(key, value)| (key, value.into())).collect();
+            Reply::Rows(ScanRows { rows, next: None })
+        };
         history.query(70, vec![(scan.clone(), rows(vec![(a.clone(), holds("10"))]))]);
         assert_eq!(history.violation(), None);
         history.query(80, vec![(scan.clone(), rows(vec![(a.clone(), holds("10")), (b, holds("xy"))]))]);

@@ -34,6 +34,15 @@ fn a_recovery_that_trusts_old_copies_is_found() {
 }
 
 #[test]
+fn the_bugs_of_revisions_and_expiry_are_found() {
+    for bug in Bug::ALL.iter().filter(|bug| (Bug::RevisionUnchecked..=Bug::ListMissesShard).contains(bug)) {
+        let finding = hunt(&REAL, *bug, seeds(0, 2 * SEEDS_PER_BUG));
+        println!("{finding}");
+        assert!(finding.found.is_some(), "{} is not found", bug.name());
+    }
+}
+
+#[test]
 fn the_bugs_of_init_are_found() {
     for bug in [
         Bug::EmptiedFounderVotes,

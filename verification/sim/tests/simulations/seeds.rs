@@ -113,6 +113,26 @@ fn the_change_stream_is_followed_backed_up_and_restored() {
 }
 
 #[test]
+fn locks_expire_and_keys_are_listed_while_shards_move() {
+    let with = "size=small,delays=0,revisions=80,shard-moves=300000,stream=40000,restore=1,disasters=3,payments=0,\
+                books=0,controls=0,damage=0,members=0,safety=5s";
+    let mut coverage = Coverage::default();
+    let mut missing = Vec::new();
+    for seed in 0..40 {
+        let plan = Plan { seed, with: with.parse().expect("it is allowed") };
+        let outcome = REAL.run_plan(&plan, TraceRetention::NOTHING, u64::MAX);
+        assert!(!outcome.verdict.has_failed(), "{plan}: {}", outcome.verdict);
+        coverage.merge(&outcome.coverage);
+        missing = coverage.zeros();
+        missing.retain(|(kind, name)| *kind == CoverageKind::Key || *name == "revision after a restore");
+        if missing.is_empty() {
+            break;
+        }
+    }
+    assert!(missing.is_empty(), "never: {missing:?}");
+}
+
+#[test]
 fn groups_begin_although_founders_are_late_emptied_or_lost() {
     let with = "delays=0,late-founders=50000,kinds=wipe,size=small,repairs=0,operations=5,safety=2s";
     let mut missing = vec!["founder late", "founder emptied", "founder lost"];

@@ -7,7 +7,7 @@ use drachma_ledger::backup::chain::{BackupPart, BackupTip, FIRST_TIMESTAMP};
 use drachma_ledger::backup::{Replay, Verifier};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::StateCheck;
-use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Key, Outcome, Value};
+use drachma_protocol::model::{Change, ChangeContent, ChangeFilter, Key, KeyEntry, Outcome};
 use drachma_protocol::stream::ChangeWindow;
 use drachma_protocol::time::Timestamp;
 
@@ -60,7 +60,7 @@ fn lose_rejection(part: &mut BackupPart) -> Option<Change> {
 
 /// What the cluster had at cuts, which are visited in ascending order.
 struct ExpectedState<'a> {
-    keys: BTreeMap<Key, Value>,
+    keys: BTreeMap<Key, KeyEntry>,
     rest: &'a [Change],
     /// The auditor's checks, the next one last.
     checks: Vec<&'a StateCheck>,
@@ -82,14 +82,14 @@ impl ExpectedState<'_> {
         self.rest = rest;
         for row in below {
             match &row.what {
-                ChangeContent::Key((key, Some(value))) => _ = self.keys.insert(key.clone(), value.clone()),
+                ChangeContent::Key((key, Some(entry))) => _ = self.keys.insert(key.clone(), entry.clone()),
                 ChangeContent::Key((key, None)) => _ = self.keys.remove(key),
                 _ => {}
             }
         }
         let mut known = self.keys.keys().chain(books.keys.keys()).filter(|key| !is_in_gap || !books.lost.has(key));
         let wrong = known.find(|key| self.keys.get(key) != books.keys.get(key));
-        wrong.map_or(Ok(()), |key| Err(format!("it calls {cut:?} restorable, but has a wrong value of {key:?} there")))
+        wrong.map_or(Ok(()), |key| Err(format!("it calls {cut:?} restorable, but has a wrong entry of {key:?} there")))
     }
 }
 

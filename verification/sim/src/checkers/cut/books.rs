@@ -20,9 +20,9 @@ use drachma_payments::{
 };
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::model::{
-    AccountSelector, Change, ChangeContent, Chart, ClosingRequest, Freeze, GroupBy, Grouping, Label, LedgerSetting,
-    LineKey, LineSums, Operation, Outcome, Pattern, PendingState, PeriodFence, PlaceHold, Posting, Record, Sides,
-    Transition, Turnover, TxnName,
+    AccountSelector, Change, ChangeContent, Chart, ClosingRequest, Freeze, GroupBy, Grouping, KeyEntry, Label,
+    LedgerSetting, LineKey, LineSums, Operation, Outcome, Pattern, PendingState, PeriodFence, PlaceHold, Posting,
+    Record, Sides, Transition, Turnover, TxnName,
 };
 use drachma_protocol::stream::closing::KeptClosing;
 use drachma_protocol::stream::report::{ReportSums, SortedAccounts, SortedRequest, SumsRequest};
@@ -281,7 +281,7 @@ impl<'a> Books<'a> {
     fn check_closings(&self) -> Verdict {
         let mut requests = BTreeMap::new();
         for row in self.all {
-            let ChangeContent::Key((key, Some(value))) = &row.what else { continue };
+            let ChangeContent::Key((key, Some(KeyEntry { value, .. }))) = &row.what else { continue };
             if let Some(request) = ClosingRequest::from_entry(key, value)
                 && let Some(earlier) = requests.insert(request.fence.ledger, request)
             {
@@ -309,7 +309,9 @@ impl<'a> Books<'a> {
         let mut fences = self.all.iter().filter_map(|row| PeriodFence::of(row.what.updated()?));
         let wanted = PeriodFence::key(fences.find(|fence| fence.ledger == ledger && until <= Some(fence.before))?);
         self.all.iter().find_map(|row| match &row.what {
-            ChangeContent::Key((key, Some(value))) if *key == wanted => KeptClosing::from_entry(key, value),
+            ChangeContent::Key((key, Some(KeyEntry { value, .. }))) if *key == wanted => {
+                KeptClosing::from_entry(key, value)
+            }
             _ => None,
         })
     }

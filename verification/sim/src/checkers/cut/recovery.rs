@@ -10,12 +10,13 @@
 //!   most checks run at the end.
 //!
 //! Each transaction of the result is whole and has happened, every other one with a trace is listed, and with current
-//! survivors none is missing. The keys are those that the kept requests give when they run in order. `resend` then
-//! plays the clients.
+//! survivors none is missing. The keys are those that the kept requests give when they run in order (`keys`). Expiries
+//! of keys and unrecorded writes show only there, because they have no permanent rows. `resend` then plays the clients.
 //!
 //! Old copies of disks may look healthy, so a recovery from them is only held to its report: it must have every row,
 //! and every answer that a client has received, from before the date at which resending begins.
 
+mod keys;
 mod resend;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,12 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use drachma_ledger::backup::chain::BackupPart;
 use drachma_ledger::recover::{OmissionCause, OmittedTransaction, RecoveryFinding, RecoveryPlan};
-use drachma_protocol::ids::{GroupId, Slot, TxnId};
+use drachma_protocol::ids::{GroupId, Slot, TransferId, TxnId};
 use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Submission};
 use drachma_protocol::model::{
-    Change, ChangeContent, Condition, Flags, Key, Operation, Outcome, OutcomeChange, PendingState, PeriodFence,
-    Posting, PostingKind, Sides, Transaction, Transfer, Transition, Value,
+    Change, ChangeContent, Condition, Flags, Key, KeyEntry, Operation, Outcome, OutcomeChange, PendingState,
+    PeriodFence, Posting, PostingKind, Sides, Transaction, Transfer, Transition,
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::from_slice;
@@ -125,6 +126,8 @@ pub(super) struct Recoveries {
     moved: BTreeMap<GroupId, Slot>,
     /// The transactions in all logs, by the checksums of their digests.
     requests: BTreeMap<u128, Transaction>,
+    /// The unrecorded ones among them, by their ids.
+    unrecorded: BTreeMap<TransferId, Transaction>,
     results: Vec<RecoveryResult>,
     old_copy_results: Vec<OldCopyResult>,
 }
@@ -155,7 +158,7 @@ struct RecoveryResult {
     /// The transactions of which a survivor has a row.
     traces: BTreeSet<StreamPosition>,
     stream: Stream,
-    keys: BTreeMap<Key, Value>,
+    keys: BTreeMap<Key, KeyEntry>,
     findings: Vec<RecoveryFinding>,
 }
 
@@ -213,29 +216,6 @@ fn money(rows: &[ChangeContent]) -> Vec<Side> {
     let mut sides: Vec<_> = rows.iter().filter_map(side).collect();
     sides.sort_unstable();
     sides
-}
-
-/// Runs the writes of a committed transaction.
-fn write_keys(keys: &mut BTreeMap<Key, Value>, transaction: &Transaction) {
-    for operation in &transaction.operations {
-        match operation {
-            Operation::Put(put) => _ = keys.insert(put.key.clone(), put.value.clone()),
-            Operation::Delete(key) => _ = keys.remove(key),
-            Operation::Append(append) => {
-                let longer = keys.remove(&append.key).unwrap_or_default().extended(&append.value);
-                keys.insert(append.key.clone(), longer.unwrap_or_default());
-            }
-            Operation::Add(add) => {
-                let before = keys.get(&add.key).and_then(Value::number).unwrap_or(0);
-                keys.insert(add.key.clone(), before.wrapping_add(add.delta).into());
-            }
-            Operation::Swap(swap) => {
-                let moved = [(&swap.left, keys.remove(&swap.right)), (&swap.right, keys.remove(&swap.left))];
-                keys.extend(moved.into_iter().filter_map(|(key, value)| Some((key.clone(), value?))));
-            }
-            _ => {}
-        }
-    }
 }
 
 fn posted(row: &ChangeContent) -> Option<&Transfer> {
@@ -336,6 +316,7 @@ impl Cut {
         };
         result.check_left_out(&disaster.traces, recoveries)?;
         result.check_request_effects(recoveries)?;
+        keys::check(recoveries, &result, &disaster.traces)?;
         recoveries.check_applied_rows(&result, disaster)?;
         disaster.stop.map_or(Ok(()), |stop| recoveries.check_panicking_entry(&result, disaster, stop))?;
         recoveries.results.push(result);
@@ -375,6 +356,8 @@ impl Recoveries {
                 }
                 _ => continue,
             };
+            let unrecorded = transactions.iter().filter(|request| request.is_unrecorded);
+            self.unrecorded.extend(unrecorded.map(|request| (request.id, request.clone())));
             self.requests.extend(transactions.into_iter().map(|request| (request.digest().checksum(), request)));
         }
     }
@@ -400,7 +383,7 @@ impl Recoveries {
         let has_moved = result.plan.groups.iter().any(|plan| self.moved.contains_key(&plan.group));
         let may_hide_writes = (has_moved || disaster.has_backup)
             && result.findings.iter().any(|line| matches!(line, RecoveryFinding::UnknownKeys(_)));
-        for WrittenRow { group, slot, row } in &self.written_rows {
+        for WrittenRow { group, slot, row } in self.written_rows.iter().filter(|written| !written.row.is_unrecorded()) {
             let has_survived =
                 known.get(group).is_some_and(|known| slot < known) && self.has_no_move_since(*group, *slot);
             let is_rejection = matches!(&row.what, ChangeContent::Outcome(own) if own.outcome != Outcome::Committed);
@@ -449,7 +432,7 @@ impl Recoveries {
         if !self.has_no_move_since(*group, *slot) {
             return Ok(());
         }
-        for row in rows.iter().filter(|row| result.cause(row.txn).is_none()) {
+        for row in rows.iter().filter(|row| result.cause(row.txn).is_none() && !row.is_unrecorded()) {
             result.check_contains(row, "which was applied before the panic")?;
         }
         let is_private = |row: &Change| {
@@ -530,7 +513,7 @@ impl RecoveryResult {
         {
             return Err(format!("it lists {used:?}, whose id is not free"));
         }
-        for row in traces.iter().filter(|row| self.stream.rows(position_of(row)).is_empty()) {
+        for row in traces.iter().filter(|row| self.stream.rows(position_of(row)).is_empty() && !row.is_unrecorded()) {
             let rows = std::slice::from_ref(&row.what);
             let is_in_record = |operation: &Operation| operation.is_recorded() || !operation.writes();
             let follows_from_record = own_outcome(row.txn, rows).is_some_and(|own| own.record.is_some())
@@ -548,10 +531,8 @@ impl RecoveryResult {
         Ok(())
     }
 
-    /// Each kept request follows the names that it requires, and has had all its effects on the state of accounts, and
-    /// on keys.
+    /// Each kept request follows the names that it requires, and has had all its effects on the state of accounts.
     fn check_request_effects(&self, recoveries: &Recoveries) -> Verdict {
-        let mut keys = BTreeMap::new();
         let mut names = BTreeSet::new();
         let mut closed = BTreeMap::new();
         for ((_, txn), (_, rows)) in &self.stream.transactions {
@@ -580,18 +561,13 @@ impl RecoveryResult {
                 return Err(format!("it keeps {request:?} as {rows:?}, without a name or an effect"));
             }
             names.extend(request.name().cloned());
-            write_keys(&mut keys, request);
         }
         if let Some(finding) =
             self.findings.iter().find(|line| line.kind() != "left_out" && self.plan.exact_until.is_none())
         {
             return Err(format!("nothing is lost, but it reports {finding:?}"));
         }
-        match keys.keys().chain(self.keys.keys()).find(|key| self.keys.get(key) != keys.get(key) && !self.has_lost(key))
-        {
-            Some(key) => Err(format!("{key:?} is {:?} instead of {:?}", self.keys.get(key), keys.get(key))),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     fn is_exact(&self, at: Timestamp) -> bool {

@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{AccountId, TxnId};
 use drachma_protocol::message::cut::CodeTotals;
 use drachma_protocol::model::{
-    Account, Change, ChangeContent, Condition, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind,
-    Reply, Sides, Subject, Transition, Value,
+    Account, Change, ChangeContent, Condition, Flags, Key, KeyEntry, Operation, Outcome, PendingState, Posting,
+    PostingKind, Reply, Sides, Subject, Transition,
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 
 use super::controls::{self, AccountHistories};
+use super::revisions::holds_for_key;
 use crate::checkers::{FinalState, Verdict};
 use crate::history::{AuditRecord, History, TransactionRecord};
 
@@ -28,7 +29,7 @@ pub(super) type Conditions = BTreeMap<(Timestamp, TxnId), Vec<Condition>>;
 #[derive(Clone, Default)]
 pub(super) struct ReplayState {
     pub(super) accounts: BTreeMap<AccountId, Account>,
-    pub(super) keys: BTreeMap<Key, Value>,
+    pub(super) keys: BTreeMap<Key, KeyEntry>,
 }
 
 pub(super) fn transition(row: &ChangeContent) -> Option<&Transition> {
@@ -141,7 +142,15 @@ impl SerialOrder {
         let cuts =
             audits.iter().map(|audit| (audit.invoked, audit.balance.cut)).chain(history.backup.checked.iter().copied());
         let of_books = history.books.iter().filter_map(|record| Some((record.invoked, record.reading.cut()?)));
-        check_cuts_are_fresh(cuts.chain(of_books), history, &outcomes)?;
+        let unrecorded = history.transactions.iter().filter(|(_, record)| record.transaction.is_unrecorded);
+        let unrecorded: BTreeMap<_, _> =
+            unrecorded.map(|(txn, record)| (TxnId::unrecorded(txn.id), (txn, record))).collect();
+        let mut timestamps = BTreeMap::new();
+        for (timestamp, txn) in self.0.keys() {
+            timestamps.extend(unrecorded.get(txn).map(|(requested, _)| (**requested, *timestamp)));
+        }
+        timestamps.extend(outcomes.iter().map(|(txn, (timestamp, _))| (*txn, *timestamp)));
+        check_cuts_are_fresh(cuts.chain(of_books), history, &timestamps)?;
 
         // Apply each transaction in turn, and check each trial balance when the replay reaches its cut.
         let mut histories = AccountHistories::new(history);
@@ -152,6 +161,8 @@ impl SerialOrder {
             let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
             // The log names the content that has committed across groups. Within one, only the history does.
             let requested = record.filter(|record| record.is_recorded() && commits(*txn, rows, *txn));
+            // An unrecorded write only has a row if it commits.
+            let requested = requested.or_else(|| unrecorded.get(txn).map(|(_, record)| *record));
             let requested = requested.map(|record| &record.transaction.conditions);
             let required = conditions.get(&(*timestamp, *txn)).or(requested);
             check_whole(*timestamp, *txn, rows, &outcomes)
@@ -197,7 +208,7 @@ fn check_whole(
 fn check_cuts_are_fresh(
     cuts: impl Iterator<Item = (u64, Timestamp)>,
     history: &History,
-    outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
+    timestamps: &BTreeMap<TxnId, Timestamp>,
 ) -> Verdict {
     let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
     let transactions = history.all_transactions();
@@ -207,7 +218,7 @@ fn check_cuts_are_fresh(
         .chain(transactions)
         .filter_map(|(txn, answer)| {
             let (at, _) = answer.filter(|(_, outcome)| *outcome == Outcome::Committed)?;
-            Some((txn, at, outcomes.get(txn)?.0))
+            Some((txn, at, *timestamps.get(txn)?))
         })
         .collect();
     for (invoked, cut) in cuts {
@@ -243,7 +254,7 @@ impl ReplayState {
                 before.entry(id).or_insert(*self.account(id)?);
             }
             match (row, transition(row)) {
-                (ChangeContent::Key((key, Some(value))), _) => _ = self.keys.insert(key.clone(), value.clone()),
+                (ChangeContent::Key((key, Some(entry))), _) => _ = self.keys.insert(key.clone(), entry.clone()),
                 (ChangeContent::Key((key, None)), _) => _ = self.keys.remove(key),
                 (_, Some(Transition::Switched(switch))) => {
                     let account = self.account(switch.account)?;
@@ -308,8 +319,7 @@ impl ReplayState {
     fn check_condition(&self, condition: &Condition) -> Verdict {
         let account = condition.subject().and_then(Subject::account).and_then(|id| self.accounts.get(&id));
         let holds = match condition {
-            Condition::Is(is) => self.keys.get(&is.key) == is.value.as_ref(),
-            Condition::IsNot(is) => self.keys.get(&is.key) != is.value.as_ref(),
+            _ if let Some(Subject::Key(key)) = condition.subject() => holds_for_key(condition, self.keys.get(key)),
             // The checker of names has these.
             Condition::Committed(_) | Condition::Never(_) => true,
             // For a guard, an account that the transaction creates is empty.
@@ -318,17 +328,15 @@ impl ReplayState {
         if holds { Ok(()) } else { Err(format!("it has committed, but {condition:?} is false for {account:?}")) }
     }
 
-    /// What a transaction has read, and not changed, is as the changes before it have left it.
+    /// The keys that a transaction has read, and the accounts that it has read and not changed, are as the changes
+    /// before it have left them.
     fn check_reads(&self, txn: TxnId, record: &TransactionRecord, rows: &[ChangeContent]) -> Verdict {
         let first = record.answers.iter().filter(|answer| !answer.replayed).find_map(|answer| answer.replies.as_ref());
         let is_decided_here = record.is_recorded() && commits(txn, rows, txn);
         let Some(replies) = first.filter(|_| is_decided_here) else { return Ok(()) };
         for (operation, reply) in record.transaction.operations.iter().zip(replies) {
             let is_right = match (operation, reply) {
-                (Operation::Get(key), Reply::Value(value)) => {
-                    self.keys.get(key) == value.as_ref()
-                        || rows.iter().any(|row| matches!(row, ChangeContent::Key((changed, _)) if changed == key))
-                }
+                (Operation::Get(key), Reply::Value(entry)) => self.keys.get(key) == entry.as_ref(),
                 (Operation::Read(id), Reply::Account(account)) => {
                     self.accounts.get(id) == Some(account) || rows.iter().any(|row| account_of(row) == Some(*id))
                 }
@@ -369,9 +377,11 @@ impl ReplayState {
             }
         }
         match self.keys.keys().chain(last.keys.keys()).find(|key| self.keys.get(key) != last.keys.get(key)) {
-            Some(key) => {
-                Err(format!("the changes of {key:?} lead to {:?}, which is not its value", self.keys.get(key)))
-            }
+            Some(key) => Err(format!(
+                "the changes of {key:?} lead to {:?}, but the cluster has {:?}",
+                self.keys.get(key),
+                last.keys.get(key)
+            )),
             None => Ok(()),
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use drachma_ledger::{Genesis, Ledger};
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::message::moves::HistoryCursor;
-use drachma_protocol::model::{Change, ChangeContent, Flags, Key, Outcome, Reason, Sides, Value};
+use drachma_protocol::model::{Change, ChangeContent, Flags, Key, KeyEntry, Outcome, Reason, Sides};
 use drachma_protocol::time::Timestamp;
 
 use super::replay::{Conditions, ReplayState, SerialOrder};
@@ -22,7 +22,7 @@ pub struct RestorePoint {
     cut: Timestamp,
     order: SerialOrder,
     outcomes: BTreeMap<TxnId, (Timestamp, Outcome)>,
-    keys: BTreeMap<Key, Value>,
+    keys: BTreeMap<Key, KeyEntry>,
 }
 
 impl RestorePoint {
@@ -32,7 +32,7 @@ impl RestorePoint {
     /// If the rows contradict each other.
     pub fn new<'a>(
         rows: impl Iterator<Item = &'a Change>,
-        keys: BTreeMap<Key, Value>,
+        keys: BTreeMap<Key, KeyEntry>,
         cut: Timestamp,
     ) -> Result<RestorePoint, String> {
         let order =
@@ -68,6 +68,8 @@ impl RestorePoint {
             let own = ledger.timeline().changes(HistoryCursor::default());
             check_running_balances(ledger, &own)?;
             all.extend(own);
+            // At rest, a group has deleted exactly the keys that are overdue. It may have dropped these changes.
+            opening.keys.retain(|key, entry| shape.map.owner_of_key(key) != *group || !entry.is_overdue(ledger.date()));
         }
         self.order.check_equal(&order_of(all.iter().filter(|row| row.at.timestamp < self.cut).cloned())?)?;
         let order = order_of(all)?;

@@ -18,17 +18,19 @@ pub(super) fn check(all: &[Change], end: &FinalState<'_>) -> Verdict {
     Ok(())
 }
 
-/// Checks that the cursors of a window pass all its rows, and rest on rows that the cluster keeps for good. Such a row
+/// Checks that the cursor of a window rests on the last of its rows that the cluster keeps for good. Such a row
 /// lets a reader detect that the cluster was rolled back.
 fn check_cursors(all: &[Change], window: &ChangeWindow) -> Verdict {
     let is_kept = |row: &&Change| !matches!(row.what, ChangeContent::Key(_));
     let kept =
         |at: Timestamp| changes_since(all, at).iter().take_while(move |row| row.at.timestamp == at).filter(is_kept);
-    if let Some(row) = window.rows.iter().find(|row| kept(row.at.timestamp).all(|permanent| permanent.txn != row.txn)) {
+    let lacks_proof =
+        |row: &&Change| !row.is_unrecorded() && kept(row.at.timestamp).all(|permanent| permanent.txn != row.txn);
+    if let Some(row) = window.rows.iter().find(lacks_proof) {
         return Err(format!("no permanent row proves a cursor after {row:?}"));
     }
     let newest = window.newest;
-    let last = window.rows.last().map(|row| row.at.timestamp);
+    let last = window.rows.iter().rfind(is_kept).map(|row| row.at.timestamp);
     let is_real = (window.since..window.until).contains(&newest) && kept(newest).next().is_some();
     if last > Some(newest) || newest > Timestamp(0) && !is_real {
         return Err(format!("it has no last transaction at {newest:?}"));

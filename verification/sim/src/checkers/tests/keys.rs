@@ -26,7 +26,7 @@ fn value(text: &str) -> Value {
 }
 
 fn append(place: usize, token: &str) -> Operation {
-    Operation::Append(Put { key: list(place), value: value(token) })
+    Operation::Append(Put::new(list(place), value(token)))
 }
 
 fn get(place: usize) -> Operation {
@@ -34,7 +34,7 @@ fn get(place: usize) -> Operation {
 }
 
 fn present(text: &str) -> Reply {
-    Reply::Value(Some(value(text)))
+    Reply::Value(Some(value(text).into()))
 }
 
 const ABSENT: Reply = Reply::Value(None);
@@ -50,7 +50,8 @@ impl RunBuilder {
     }
 
     fn answered(&mut self, txn: TxnId, at: u64, outcome: Outcome, replies: Option<Vec<Reply>>) -> &mut RunBuilder {
-        self.history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed: false, replies });
+        self.history
+            .answer_transaction(txn, TransactionAnswer { at, outcome, replayed: false, replies, revision: None });
         self
     }
 
@@ -161,7 +162,7 @@ fn a_phantom_is_a_cycle() {
         vec![Reply::Length(6), Reply::Length(6)],
     );
     builder.final_value(&list(0), "aaaaaa").final_value(&list(1), "bbbbbb");
-    let row = (list(0), value("aaaaaa"));
+    let row = (list(0), value("aaaaaa").into());
     builder.queried(21, 30, vec![scan()], vec![Reply::Rows(ScanRows { rows: vec![row], next: None })]);
     assert_passes(&builder);
     builder.queried(21, 30, vec![scan()], vec![Reply::Rows(ScanRows::default())]);
@@ -220,7 +221,7 @@ fn retries_of_a_transaction_must_get_the_same_answer() {
     let outcome = COMMITTED;
     let replayed = true;
     let replies = None;
-    builder.history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies });
+    builder.history.answer_transaction(txn, TransactionAnswer { at, outcome, replayed, replies, revision: None });
     assert_fails(&builder, "was forgotten");
 }
 
@@ -280,7 +281,7 @@ fn a_counter_has_what_was_added_to_it() {
 
 fn put_all(key_range: KeyRange, text: &str) -> Vec<Operation> {
     let keys = key_ranges().everywhere(key_range);
-    keys.into_iter().map(|key| Operation::Put(Put { key, value: value(text) })).collect()
+    keys.into_iter().map(|key| Operation::Put(Put::new(key, value(text)))).collect()
 }
 
 #[test]

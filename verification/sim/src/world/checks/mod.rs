@@ -67,7 +67,7 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
             for found in found {
                 let Reply::Rows(rows) = found.reply else { continue };
                 next = rows.next;
-                keys.extend(rows.rows);
+                keys.extend(rows.rows.into_iter().map(|(key, entry)| (key, entry.value)));
             }
         }
     }

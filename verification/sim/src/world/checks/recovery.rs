@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use drachma_ledger::Ledger;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::model::Key;
-use drachma_protocol::time::{Date, Time};
-use drachma_workload::hostile;
+use drachma_protocol::time::{Date, Span, Time};
 use drachma_workload::spec::{FinalReads, WorkloadSpec};
 
 use super::{all_keys, replica_view};
-use crate::checkers::{FinalState, LeaderDate, ReplicaView};
+use crate::checkers::{FinalState, LeaderDate, ReplicaView, cut};
 use crate::client::key_ranges::KeyRanges;
+use crate::client::revisions;
 use crate::clock::EPOCH;
+use crate::coverage::CoverageKind;
 use crate::ending::{NotJudged, RunVerdict};
 use crate::node::RoleSlot;
 use crate::world::clients::Clients;
@@ -27,6 +28,8 @@ use crate::world::runtime::{Runtime, access, maps};
 
 /// Time after the healing by which every leader knows the date, in microseconds.
 const CLOCKS_SETTLE: u64 = 3_000_000;
+
+const YEAR: Span = Span::from_millis(365 * 86_400_000);
 
 /// Decides how long the cluster may take to recover.
 #[derive(Default)]
@@ -217,6 +220,9 @@ fn final_verdict(
     if let Err(violation) = repair_checks::at_end(ctx, cluster, &runtime.bit_rot, stuck) {
         return RunVerdict::Failed(violation);
     }
+    for name in revisions::coverage(&ctx.history) {
+        ctx.count(CoverageKind::Key, name);
+    }
     let parts = key_ranges(ctx, &cluster.shards);
     let mut groups: BTreeMap<GroupId, Vec<ReplicaView>> = BTreeMap::new();
     for (node, ledger, group) in cluster.healthy_replicas() {
@@ -245,11 +251,13 @@ pub(crate) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Optio
     if !departures.is_empty() || !arrivals.is_empty() {
         return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
     }
-    // Holds time out within seconds, or after at least a century. The century may begin in 1970, before the clocks have
-    // agreed, and then ends only about four decades after the run. This check finds the planted bug `expiry-not-told`.
-    let is_near = |due: Date| due.since(ledger.date()).0 < hostile::CENTURY.0 / 4;
+    // Holds and keys expire within seconds, or after at least a decade. This check finds the planted bug
+    // `expiry-not-told`.
+    let is_near = |due: Date| due.since(ledger.date()) < YEAR;
     if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some_and(is_near) {
         return Some(format!("{group} on {node} holds what is to expire"));
     }
-    None
+    // The group's own index of expiries may be what is wrong.
+    let (key, entry) = cut::keys(ledger).into_iter().find(|(_, entry)| entry.expires_at.is_some_and(is_near))?;
+    Some(format!("{group} on {node} has not deleted {key:?}, which is {entry:?}"))
 }

@@ -25,6 +25,7 @@ use crate::coverage::CoverageKind;
 use crate::draw::permille;
 use crate::faults::Swarm;
 use crate::greedy_client::GreedyClient;
+use crate::history::BoundedKeyList;
 use crate::malformed_client::MalformedClient;
 use crate::shop::{COMMITS, Shop, ShopAction, ShopAlarm};
 use crate::users::Rights;
@@ -247,6 +248,11 @@ impl Clients {
                 .iter()
                 .filter_map(|operation| if let Operation::Outcome(id) = operation { Some(id) } else { None });
             ctx.history.bounded_reads.extend(ids.map(|id| (ctx.now, id.first, ledger)));
+        }
+        if let (Call::Query(query), Some(parts)) = (&request.call, rights.only_readable_parts())
+            && query.operations.iter().any(|operation| matches!(operation, Operation::Keys(_)))
+        {
+            ctx.history.bounded_key_lists.push(BoundedKeyList { client, at: ctx.now, parts: parts.clone() });
         }
         rights.grant()
     }

@@ -2,6 +2,8 @@
 //!
 //! Every founder [builds its own groups](crate::restore), and `init` creates the cluster from them. Some founders start
 //! late or lose their disks. From the start, clients of the old cluster repeat some of their requests, each twice.
+//! One writes a key, whose revision must exceed all of the old cluster, although the new clocks begin at the cut or
+//! before it.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +11,14 @@ use drachma_actors::bootstrap::restored_groups;
 use drachma_ledger::LedgerLimits;
 use drachma_ledger::backup::chain::{BackupHeader, BackupPart, FIRST_TIMESTAMP};
 use drachma_protocol::format::FORMAT;
-use drachma_protocol::ids::{ClusterId, GroupId, TxnId};
+use drachma_protocol::ids::{ClusterId, GroupId, TransferId, TxnId};
 use drachma_protocol::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind, Entry, EntryContent};
-use drachma_protocol::model::{ChangeContent, Operation, Outcome as Decided, Reason, TransferResult, Transition};
+use drachma_protocol::model::{
+    ChangeContent, Key, Operation, Outcome as Decided, Put, Reason, Revision, Transaction, TransferResult, Transition,
+    Value,
+};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::stream::{ChangeCursor, CursorError};
@@ -73,6 +78,8 @@ struct PendingRequest {
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Retry(TxnId),
+    /// A write of a key, with the greatest revision of the old cluster.
+    Write(Revision),
     Origin,
 }
 
@@ -147,6 +154,7 @@ fn restore(
         world.ctx.count(CoverageKind::Backup, event);
     }
     let mut requests = retries(&swarm.shape.map, old, &expected, rng);
+    requests.extend(greatest_revision(old, parts).map(|old| (Purpose::Write(old), write(&swarm.shape.map, rng))));
     requests
         .push((Purpose::Origin, Request { group: GroupId(1), call: Call::Changes(ChangesCall::Origin(Nothing {})) }));
     let open = (1..).zip(requests.into_iter().map(|(purpose, request)| PendingRequest { purpose, request, due: 0 }));
@@ -243,6 +251,27 @@ fn draw_swarm(BackupHeader { cluster, origin, .. }: &BackupHeader, cut: Timestam
     swarm
 }
 
+/// The greatest revision that a client or the backup has got from the old cluster, before the cut or after it.
+fn greatest_revision(old: &History, parts: &[BackupPart]) -> Option<Revision> {
+    let answers = old.all_transactions().flat_map(|(_, record)| &record.answers);
+    let saved = backup::rows(parts).filter_map(|row| match &row.what {
+        ChangeContent::Key((_, Some(entry))) => Some(entry.revision),
+        _ => None,
+    });
+    answers.filter_map(|answer| answer.revision).chain(saved).max()
+}
+
+/// A put of a new key, which expires during the run, so that only restored keys are left.
+fn write(map: &ShardMap, rng: &mut Rng) -> Request {
+    let key = Key::new(format!("restored{}", rng.below(100))).expect("a short name is a key");
+    let group = map.owner_of_key(&key);
+    let put = Put { key, value: Value::from(1), ttl: Some(Span(RETRY_AFTER)) };
+    let body = to_vec(&Transaction::new(TransferId(rng.next_u128()), Vec::new(), vec![Operation::Put(put)])).into();
+    let kind = CommandKind::Transaction;
+    let command = ClientCommand { kind, deadline: Span(RETRY_AFTER), epoch: map.epoch, count: 1, body };
+    Request { group, call: Call::Command(command) }
+}
+
 /// Some answered requests of the old cluster, each twice. Those beyond the cut only pay, so that the keys stay as
 /// restored.
 fn retries(map: &ShardMap, old: &History, expected: &RestorePoint, rng: &mut Rng) -> Vec<(Purpose, Request)> {
@@ -316,6 +345,19 @@ impl Restorer {
         let result = match (purpose, response) {
             (Purpose::Origin, Response::Changes(ChangesAnswer::Origin(origin))) => {
                 self.check_cursors(ctx, &cluster.nodes, origin);
+                return true;
+            }
+            (Purpose::Write(old), Response::Transaction(done)) if done.result.is_outcome() => {
+                if done.revision <= Some(old) {
+                    let text = format!("a new write gets {done:?}, but the old cluster had the revision {old}");
+                    ctx.fail("restore", ViolationClass::Safety, text);
+                }
+                ctx.count(CoverageKind::Backup, "revision after a restore");
+                return true;
+            }
+            // The retries that write keys are from below the cut, and the cluster no longer knows their revisions.
+            (Purpose::Retry(id), Response::Transaction(done)) if done.revision.is_some() => {
+                ctx.fail("restore", ViolationClass::Safety, format!("a retry of {id} gets a revision: {done:?}"));
                 return true;
             }
             (_, Response::Transfers(done)) => {

@@ -5,6 +5,10 @@
 //! must then be those of the run. An account or a key may only differ once it is *disturbed*: by a request that may be
 //! rejected now and is, by the expiry of a hold, by a kept transaction that the run has discarded, or for a key, by a
 //! line of the report.
+//!
+//! Keys that may have lifetimes are disturbed from the start, and only `recovery::keys` checks them: a resent put
+//! begins its lifetime again, and an unrecorded write is never resent. Of the other keys only the values are compared,
+//! because a resent write gets a new revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +25,8 @@ use drachma_protocol::message::command::{
     Capacity, ClientCommand, Command, CommandKind, Entry, EntryContent, LeaderStart,
 };
 use drachma_protocol::model::{
-    ChangeContent, ClosingRequest, Grant, Key, Operation, Outcome, Posting, PostingKind, Reason, Sides, Subject,
-    Transaction, Transfer, TransferResult, Transition, UserRole,
+    ChangeContent, ClosingRequest, Grant, Key, KeyEntry, Operation, Outcome, Posting, PostingKind, Reason, Revision,
+    Sides, Subject, Transaction, Transfer, TransferResult, Transition, UserRole,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
@@ -30,10 +34,12 @@ use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::super::replay::transition;
+use super::super::revisions::write_keys;
 use super::super::{accounts, keys};
-use super::{Recoveries, RecoveryResult, Stream, StreamPosition, position_of, write_keys};
+use super::{Recoveries, RecoveryResult, Stream, StreamPosition, position_of};
 use crate::backup;
 use crate::checkers::Verdict;
+use crate::client::key_ranges::KeyRange;
 use crate::restore::RestoreJob;
 
 const GROUP: GroupId = GroupId(1);
@@ -194,6 +200,13 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
             _ => {}
         }
     }
+    for subject in recoveries.requests.values().flat_map(Transaction::subjects) {
+        if let Subject::Key(key) = subject
+            && matches!(KeyRange::of(key), Some(KeyRange::Timed | KeyRange::Lock))
+        {
+            disturbed.keys.insert(key.clone());
+        }
+    }
     let mut guessed = BTreeSet::new();
     for (place, (_, rows)) in result.stream.transactions.iter().filter(|(place, _)| !result.matches_run(**place, truth))
     {
@@ -228,7 +241,7 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
             let (account, side) = if *sides == Sides::Debit { (transfer.debit, 0) } else { (transfer.credit, 1) };
             totals.entry(account).or_default()[side] += transfer.amount;
         }
-        write_keys(&mut values, transaction);
+        write_keys(&mut values, transaction, Revision::INITIAL, |_, _| Date(0));
         let has_disturbed_key = transaction.subjects().any(
             |subject| matches!(subject, Subject::Key(key) if disturbed.keys.contains(key) || result.has_lost(key)),
         );
@@ -261,7 +274,9 @@ pub(super) fn check(recoveries: &Recoveries, result: &RecoveryResult, truth: &St
             return Err(format!("after resending, {account:?} does not have the totals {expected:?}"));
         }
     }
-    let found: BTreeMap<_, _> = keys(&cluster.ledger).into_iter().collect();
+    let value = |(key, entry): (Key, KeyEntry)| (key, entry.value);
+    let found: BTreeMap<_, _> = keys(&cluster.ledger).into_iter().map(value).collect();
+    let values: BTreeMap<_, _> = values.into_iter().map(value).collect();
     let mut promised = found.keys().chain(values.keys()).filter(|key| !disturbed.keys.contains(key));
     match promised.find(|key| found.get(key) != values.get(key) && !result.has_lost(key)) {
         Some(key) => Err(format!("after resending, {key:?} is {:?} instead of {:?}", found.get(key), values.get(key))),

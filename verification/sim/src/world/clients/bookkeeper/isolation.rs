@@ -81,8 +81,8 @@ fn untyped_write(rng: &mut Rng, ledger: u32) -> Operation {
         _ => Key::of_account(ledger, AccountId(1), "tier").expect("a short key"),
     };
     match rng.below(4) {
-        0 => Operation::Put(Put { key, value: chart(rng).to_value() }),
-        1 => Operation::Append(Put { key, value: Value::from(1) }),
+        0 => Operation::Put(Put::new(key, chart(rng).to_value())),
+        1 => Operation::Append(Put::new(key, Value::from(1))),
         2 => Operation::Add(Add { key, delta: 1 }),
         _ => Operation::Delete(key),
     }

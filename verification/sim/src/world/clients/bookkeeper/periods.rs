@@ -230,11 +230,16 @@ impl Period {
         Some(match (&self.question, responses.first()?) {
             (_, Response::Read(done)) => PeriodAnswer::Account(done.account),
             (PeriodQuestion::Scan(_), Response::Queried(done)) => match &done.found.as_ref()?.first()?.reply {
-                Reply::Rows(found) => PeriodAnswer::Scanned(found.rows.clone()),
+                Reply::Rows(found) => PeriodAnswer::Scanned(
+                    found.rows.iter().map(|(key, entry)| (key.clone(), entry.value.clone())).collect(),
+                ),
                 _ => return None,
             },
             (PeriodQuestion::Keys(_), Response::Queried(done)) => {
-                let value = |reply: &Reply| if let Reply::Value(value) = reply { Some(value.clone()) } else { None };
+                let value = |reply: &Reply| match reply {
+                    Reply::Value(entry) => Some(entry.clone().map(|entry| entry.value)),
+                    _ => None,
+                };
                 let values: Vec<_> =
                     done.found.as_ref()?.iter().map(|found| value(&found.reply)).collect::<Option<_>>()?;
                 PeriodAnswer::Keys(values)
