@@ -8,11 +8,12 @@ step_scripts() {
     said=$("$0" chaos run "$1" --sim --seed 7 $short 2>&1) || { echo "$1:"; echo "$said"; exit 1; }' "$drachma"
 }
 
-# Faults of all kinds, on nine processes; then with TLS and clients over HTTP.
+# Faults of all kinds, on nine processes; then with TLS and clients over HTTP, and with clients that race for locks.
 step_faults() {
   build_optimised
   "$drachma" chaos run verification/scenarios/everything.toml --seed 1
   "$drachma" chaos run verification/scenarios/everything.toml --seed 2 --http --for 30s
+  "$drachma" chaos run verification/scenarios/locks.toml --seed 3 --for 12s
 }
 
 # Every fault-injection script that real processes can run, but for the long one of `rot`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use drachma::cli::exit::Failure;
 use drachma_admin::count;
-use drachma_bench::http::{HttpEndpoints, amount};
+use drachma_bench::http::{HttpEndpoints, IDEMPOTENCY_KEY, amount};
 use drachma_formats::date;
 use drachma_protocol::rng::Rng;
 use serde_json::{Value, json};
@@ -261,8 +261,10 @@ impl Clerk {
         let sent = Instant::now();
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let finals: &[u16] = if key.is_some() { &[201, 402] } else { &[200, 201] };
+        let header = key.as_deref().map(|key| (IDEMPOTENCY_KEY, key));
         let response =
-            send_until_final(&self.shared.site, &mut self.rng, (method, path), key.as_deref(), &body, finals).await?;
+            send_until_final(&self.shared.site, &mut self.rng, (method, path), header.as_slice(), &body, finals)
+                .await?;
         let mut answer: Value = serde_json::from_str(&response.body).map_err(|error| format!("{path}: {error}"))?;
         if key.is_some() {
             answer = if response.status == 201 { COMMITTED.into() } else { answer["code"].take() };

@@ -4,8 +4,9 @@
 //! when.
 //!
 //! [`real`] runs a script on processes: [`nodes`] and [`topology`] carry out the director's actions, while the clients
-//! of [`load`] run a workload and those of [`shop`] and [`controls`] use HTTP. Afterwards [`post_run_checks`] moves
-//! shards, restores a backup and recovers the cluster. [`simulated`] runs a script in the simulator.
+//! of [`load`] run a workload and those of [`shop`], [`controls`] and [`locks`] use HTTP. Afterwards
+//! [`post_run_checks`] moves shards, restores a backup and recovers the cluster. [`simulated`] runs a script in the
+//! simulator.
 //!
 //! Both produce [`measurements`] and a [`report`], which [`page`] renders as HTML.
 
@@ -16,6 +17,7 @@ mod interrupt;
 mod leaders;
 mod linearizability;
 mod load;
+mod locks;
 mod measurements;
 mod nodes;
 mod page;
@@ -115,6 +117,11 @@ impl ChaosPlan {
     /// The cluster's initial nodes and groups.
     fn cluster(&self) -> ClusterMap {
         self.settings.cluster_map().clone()
+    }
+
+    /// Whether the nodes serve HTTP, for which they also need TLS.
+    fn serves_http(&self) -> bool {
+        self.http || self.script.locks
     }
 
     fn groups(&self) -> Vec<(GroupId, Vec<NodeId>)> {

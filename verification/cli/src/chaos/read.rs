@@ -39,6 +39,8 @@ struct Raw {
     #[serde(default)]
     backup: bool,
     #[serde(default)]
+    locks: bool,
+    #[serde(default)]
     step: Vec<RawStep>,
 }
 
@@ -94,6 +96,11 @@ pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Scrip
         reader.duration(&raw.length, Duration::from_secs(20), Duration::from_secs(1)..MAX_RUN_LENGTH, "length")?;
     let simulator_only = reader.simulator_only(&raw)?;
     let is_real = simulator_only.is_none();
+    if raw.locks
+        && let (false, Some(place)) = (is_real, &raw.place)
+    {
+        return reader.error_at(place.span(), "`locks` needs real processes; remove it, or where = \"sim\"");
+    }
     let steps = raw.step.iter().map(|step| reader.step(step, length, is_real)).collect::<Result<_, _>>()?;
     Ok(Script {
         proves: raw.proves.into_inner(),
@@ -107,6 +114,7 @@ pub(super) fn read(text: &str, origin: &str, cluster: &Settings) -> Result<Scrip
             gap => Some(reader.duration(gap, MAX_RUN_LENGTH, Duration::from_millis(1)..MAX_RUN_LENGTH, "gap")?),
         },
         backup: raw.backup,
+        locks: raw.locks,
         steps,
     })
 }

@@ -19,6 +19,7 @@ use super::commands::{self, Backup};
 use super::controls::BackOffice;
 use super::leaders::Leaders;
 use super::load::Load;
+use super::locks::LockRace;
 use super::nodes::Nodes;
 use super::post_run_checks::PostRunChecks;
 use super::report::{CheckStatus, Environment, Event, Fault, Report, TestedCluster, Verdict};
@@ -76,6 +77,7 @@ struct ChaosRun<'a> {
     load: Load,
     shop: Option<Shop>,
     office: Option<BackOffice>,
+    locks: Option<LockRace>,
     backup: Option<Backup>,
     recorder: Recorder,
     history: PathBuf,
@@ -108,6 +110,8 @@ impl<'a> ChaosRun<'a> {
             if plan.http { Some(Shop::start(HttpEndpoints::of(&local)?, &recorder, &mut rng).await?) } else { None };
         let office =
             if plan.http { Some(BackOffice::start(HttpEndpoints::of(&local)?, &mut rng).await?) } else { None };
+        let locks =
+            if plan.script.locks { Some(LockRace::start(HttpEndpoints::of(&local)?, &mut rng).await?) } else { None };
         let backup = plan.script.backup.then(|| Backup::start(&local)).transpose()?;
         let cluster = TestedCluster {
             nodes: local.settings().nodes().iter().map(|node| node.id).collect(),
@@ -132,6 +136,7 @@ impl<'a> ChaosRun<'a> {
             load,
             shop,
             office,
+            locks,
             backup,
             recorder,
             history,
@@ -149,6 +154,9 @@ impl<'a> ChaosRun<'a> {
         self.heal().await?;
         if let Some(shop) = self.shop.take() {
             self.add_verdict(shop.close(DRAIN_TIMEOUT).await);
+        }
+        if let Some(locks) = self.locks.take() {
+            self.add_verdict(locks.close(&self.client, DRAIN_TIMEOUT).await);
         }
         let mut post_run = None;
         if let Some(office) = self.office.take() {
@@ -368,9 +376,9 @@ impl<'a> ChaosRun<'a> {
 /// Starts a new cluster, whose nodes accept requests for fault injection.
 async fn start_cluster(plan: &ChaosPlan, directory: &TempDir) -> Result<LocalCluster, Failure> {
     let settings = plan.settings.clone().with_chaos();
-    let settings = if plan.http { settings.with_tls(TlsMode::Required) } else { settings };
+    let settings = if plan.serves_http() { settings.with_tls(TlsMode::Required) } else { settings };
     let mut local = LocalCluster::create(settings, directory.path().to_owned(), LocalOptions::embedded())?;
-    if plan.http {
+    if plan.serves_http() {
         local.enable_http()?;
     }
     local.start_fresh(START_TIMEOUT).await?;

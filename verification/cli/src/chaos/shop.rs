@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use drachma::cli::exit::Failure;
 use drachma_admin::count;
-use drachma_bench::http::{HttpEndpoints, LEDGER, LEDGER_NUMBER, Response, account, amount};
+use drachma_bench::http::{HttpEndpoints, IDEMPOTENCY_KEY, LEDGER, LEDGER_NUMBER, Response, account, amount};
 use drachma_client::{Recorder, Recording, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::message::history::RecordedRequest;
@@ -74,13 +74,13 @@ pub(super) async fn send_until_final(
     site: &HttpEndpoints,
     rng: &mut Rng,
     (method, path): (&str, &str),
-    key: Option<&str>,
+    headers: &[(&str, &str)],
     body: &str,
     finals: &[u16],
 ) -> Result<Response, String> {
     loop {
         let turn = rng.next_u64();
-        let attempt = async { site.connect(turn).await?.send(method, path, key, body).await };
+        let attempt = async { site.connect(turn).await?.send_with(method, path, headers, body).await };
         match timeout(ATTEMPT_TIMEOUT, attempt).await {
             Ok(Ok(response)) if finals.contains(&response.status) => return Ok(response),
             Ok(Ok(response)) if ![429, 503].contains(&response.status) => {
@@ -316,7 +316,9 @@ impl Service {
         body: &str,
         finals: &[u16],
     ) -> Option<Response> {
-        let response = send_until_final(&self.shared.site, &mut self.rng, ("POST", path), key, body, finals).await;
+        let header = key.map(|key| (IDEMPOTENCY_KEY, key));
+        let response =
+            send_until_final(&self.shared.site, &mut self.rng, ("POST", path), header.as_slice(), body, finals).await;
         response.map_err(|problem| self.observations().unexpected.push(problem)).ok()
     }
 
@@ -458,8 +460,8 @@ mod tests {
     fn checked(answers: &[(&str, &str, u16, &str)], change: impl FnOnce(&mut Observations)) -> Result<Races, String> {
         let mut observations = Observations::default();
         for (key, request, status, body) in answers {
-            let answer =
-                ((*request).to_owned(), Response { status: *status, is_replayed: false, body: (*body).to_owned() });
+            let response = Response { status: *status, is_replayed: false, etag: None, body: (*body).to_owned() };
+            let answer = ((*request).to_owned(), response);
             observations.answers.entry((*key).to_owned()).or_default().push(answer);
         }
         change(&mut observations);

@@ -75,6 +75,7 @@ fn an_error_gives_its_position_and_the_allowed_values() {
         ("proves = \"p\"\nwhere = \"here\"", "2:9", "must be `both` or `sim`"),
         ("proves = \"p\"\nbecause = \"b\"", "2:11", "where = \"sim\""),
         ("proves = \"p\"\nlength = \"0s\"", "2:10", "must be 1s to 1d"),
+        ("proves = 'p'\nwhere = 'sim'\nbecause = 'b'\nlocks = true", "2:9", "`locks` needs real processes"),
         ("length = \"1s\"", "1:1", "missing field `proves`"),
     ] {
         let error = read::read(text, "s.toml", &settings()).expect_err(text).to_string();
