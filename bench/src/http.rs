@@ -12,7 +12,7 @@ use drachma_protocol::ids::ClusterId;
 use drachma_tls::Token;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, HOST, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Request, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
@@ -29,6 +29,7 @@ use tokio_rustls::TlsConnector;
 pub const LEDGER: &str = "XTS";
 /// The number of that ledger.
 pub const LEDGER_NUMBER: u32 = 963;
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// The longest wait that the API grants, in seconds, and that for a report.
 const MAX_WAIT_SECONDS: u64 = 30;
 const REPORT_SECONDS: u64 = 900;
@@ -66,6 +67,8 @@ pub struct Response {
     pub status: u16,
     /// Whether the outcome of a payment existed before.
     pub is_replayed: bool,
+    /// The revision of a key, in quotes.
+    pub etag: Option<String>,
     pub body: String,
 }
 
@@ -246,12 +249,27 @@ impl Connection {
     /// # Errors
     /// If the connection fails, or the response is malformed or larger than 64 MiB.
     pub async fn send(&mut self, method: &str, path: &str, key: Option<&str>, body: &str) -> io::Result<Response> {
+        self.send_with(method, path, key.map(|key| (IDEMPOTENCY_KEY, key)).as_slice(), body).await
+    }
+
+    /// Sends a request with further headers, each a name and a value.
+    ///
+    /// # Errors
+    /// As [`Connection::send`].
+    pub async fn send_with(
+        &mut self,
+        method: &str,
+        path: &str,
+        further: &[(&str, &str)],
+        body: &str,
+    ) -> io::Result<Response> {
         let body = Full::new(Bytes::copy_from_slice(body.as_bytes()));
         let mut request = Request::builder().method(method).uri(path).body(body).map_err(io::Error::other)?;
         let headers = request.headers_mut();
         headers.clone_from(&self.headers);
-        if let Some(key) = key {
-            headers.insert("idempotency-key", HeaderValue::try_from(key).map_err(io::Error::other)?);
+        for &(name, value) in further {
+            let name = HeaderName::try_from(name).map_err(io::Error::other)?;
+            headers.insert(name, HeaderValue::try_from(value).map_err(io::Error::other)?);
         }
         if path.contains("/report") {
             headers.insert(PREFER, prefer_wait(REPORT_SECONDS));
@@ -262,6 +280,7 @@ impl Connection {
         Ok(Response {
             status: head.status.as_u16(),
             is_replayed: head.headers.contains_key("idempotent-replayed"),
+            etag: head.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).map(str::to_owned),
             body: String::from_utf8(body.into()).map_err(io::Error::other)?,
         })
     }

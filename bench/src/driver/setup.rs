@@ -121,8 +121,8 @@ impl WorkloadDriver {
             FinalReads::Keys(keys) => {
                 let reads: Vec<Operation> = keys.iter().cloned().map(Operation::Get).collect();
                 for (key, reply) in keys.into_iter().zip(query(client, &reads).await?) {
-                    if let Reply::Value(Some(value)) = reply {
-                        data.keys.insert(key, value);
+                    if let Reply::Value(Some(entry)) = reply {
+                        data.keys.insert(key, entry.value);
                     }
                 }
             }
@@ -173,7 +173,7 @@ async fn scan(client: &Client, from: Key, data: &mut FinalData) -> Result<(), Da
         let Some(Reply::Rows(page)) = query(client, &[scan]).await?.into_iter().next() else {
             return Err(DataError::Unavailable("unexpected response to a scan".to_owned()));
         };
-        data.keys.extend(page.rows);
+        data.keys.extend(page.rows.into_iter().map(|(key, entry)| (key, entry.value)));
         next = page.next;
     }
     Ok(())

@@ -104,7 +104,7 @@ fn key(text: String) -> Key {
 }
 
 fn put(key: Key, bytes: usize) -> Put {
-    Put { key, value: Value::new(vec![b'v'; bytes]).expect("no value here is too long") }
+    Put::new(key, Value::new(vec![b'v'; bytes]).expect("no value here is too long"))
 }
 
 /// The operations that store what the requests read, and the kinds of requests with their names.

@@ -97,7 +97,7 @@ impl JobGenerator for Cycle {
 
 fn successor(reply: Option<&Reply>) -> Option<u64> {
     match reply {
-        Some(Reply::Value(Some(value))) => value.number().and_then(|number| u64::try_from(number).ok()),
+        Some(Reply::Value(Some(entry))) => entry.value.number().and_then(|number| u64::try_from(number).ok()),
         _ => None,
     }
 }
@@ -129,7 +129,7 @@ pub fn check(settings: &Settings, replies: &[Reply]) -> Result<(), String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use drachma_protocol::model::Reason;
+    use drachma_protocol::model::{KeyEntry, Reason};
 
     use super::*;
 
@@ -138,7 +138,9 @@ mod tests {
     }
 
     fn all(settings: &Settings, store: &BTreeMap<Key, Value>) -> Vec<Reply> {
-        (0..settings.length).map(|node| Reply::Value(store.get(&settings.key(node)).cloned())).collect()
+        (0..settings.length)
+            .map(|node| Reply::Value(store.get(&settings.key(node)).cloned().map(KeyEntry::from)))
+            .collect()
     }
 
     fn write(store: &mut BTreeMap<Key, Value>, operations: &[Operation]) {
@@ -165,7 +167,7 @@ mod tests {
             let result = match client.next().expect("the last one has ended") {
                 Job::Query(reads) => {
                     let [Operation::Get(key)] = &reads[..] else { panic!("{reads:?}") };
-                    JobResult::Replies(vec![Reply::Value(store.get(key).cloned())])
+                    JobResult::Replies(vec![Reply::Value(store.get(key).cloned().map(KeyEntry::from))])
                 }
                 Job::Transact(transaction) => {
                     assert_eq!(transaction.validation_error(), None);
@@ -200,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_ring_that_is_short_open_or_closed_too_early_is_found() {
-        let ring = |next: [i64; 8]| next.map(|next| Reply::Value(Some(Value::from(next)))).to_vec();
+        let ring = |next: [i64; 8]| next.map(|next| Reply::Value(Some(Value::from(next).into()))).to_vec();
         assert_eq!(check(&settings(), &ring([1, 2, 3, 4, 5, 6, 7, 0])), Ok(()));
         assert!(check(&settings(), &ring([1, 2, 3, 0, 5, 6, 7, 4])).unwrap_err().contains("after 4 of 8"));
         assert!(check(&settings(), &ring([1, 2, 3, 4, 5, 6, 7, 3])).unwrap_err().contains("does not close"));

@@ -367,7 +367,7 @@ impl<'a> Hostile<'a> {
             1 => transaction.conditions.push(Condition::HeldAtMost(HeldCondition { account, amount: magnitude })),
             2 if transaction.naming.is_some() => transaction.conditions.push(Condition::Never(Reason::Overflow)),
             2 | 3 => transaction.operations.push(Operation::Delete(key)),
-            _ => transaction.operations.push(Operation::Put(Put { key, value })),
+            _ => transaction.operations.push(Operation::Put(Put::new(key, value))),
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn key(name: String) -> Key {
 }
 
 pub(crate) fn put(key: Key, value: impl Into<Value>) -> Operation {
-    Operation::Put(Put { key, value: value.into() })
+    Operation::Put(Put::new(key, value.into()))
 }
 
 /// Draws an index by weights that add up to 100.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Account, Key, NewAccount, Operation, Outcome, Reply, Transfer, Value};
+use drachma_protocol::model::{Account, Key, KeyEntry, NewAccount, Operation, Outcome, Reply, Transfer, Value};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 
@@ -248,7 +248,7 @@ impl WorkloadSpec {
                 ledger::check(ledger, data.transfers.iter().map(|(transfer, outcome)| (transfer, *outcome)))
             }
             WorkloadSpec::Cycle(ring) => {
-                let reply = |node| Reply::Value(data.keys.get(&ring.key(node)).cloned());
+                let reply = |node| Reply::Value(data.keys.get(&ring.key(node)).cloned().map(KeyEntry::from));
                 cycle::check(ring, &(0..ring.length).map(reply).collect::<Vec<_>>())
             }
             WorkloadSpec::Tpcb(branches) => {

@@ -7,7 +7,7 @@
 //! "Zipfian" means YCSB's scrambled distribution: the hottest record has 3.78 % of the draws for any number of records.
 //! Workload D uses an unscrambled zipfian over the latest records: mention this with every result.
 
-use drachma_protocol::model::{Key, Operation, Reply, Scan, ScanRows, Value};
+use drachma_protocol::model::{Key, KeyEntry, Operation, Reply, Scan, ScanRows, Value};
 use drachma_protocol::rng::Rng;
 
 use crate::distributions::{Zipfian, scrambled_zipfian};
@@ -198,7 +198,7 @@ pub fn check(settings: &Settings, reply: &Reply) -> Result<(), String> {
     if rows.is_empty() || !rows.len().is_multiple_of(FIELDS as usize) {
         return Err(format!("{} rows are not complete records", rows.len()));
     }
-    for (index, (key, value)) in rows.iter().enumerate() {
+    for (index, (key, KeyEntry { value, .. })) in rows.iter().enumerate() {
         let text = std::str::from_utf8(value.as_bytes()).unwrap_or_default();
         let label = text.split_once(' ').and_then(|(name, _)| name.split_once('.'));
         let record = label.and_then(|(record, _)| record.parse::<u64>().ok());
@@ -228,7 +228,7 @@ mod tests {
             Job::Query(reads) => {
                 let [Operation::Scan(scan)] = &reads[..] else { panic!("{reads:?}") };
                 let rows = store.range(&scan.from..).filter(|(key, _)| scan.covers(key)).take(scan.limit as usize);
-                let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
+                let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone().into())).collect();
                 let count = rows.len();
                 let reply = Reply::Rows(ScanRows { rows, next: None });
                 assert_eq!(check(settings, &reply), Ok(()));
@@ -314,11 +314,11 @@ mod tests {
         let mut rows: Vec<_> = operations
             .iter()
             .map(|operation| match operation {
-                Operation::Put(put) => (put.key.clone(), put.value.clone()),
+                Operation::Put(put) => (put.key.clone(), put.value.clone().into()),
                 other => panic!("{other:?}"),
             })
             .collect();
-        let reply = |rows: &[(Key, Value)]| Reply::Rows(ScanRows { rows: rows.to_vec(), next: None });
+        let reply = |rows: &[(Key, KeyEntry)]| Reply::Rows(ScanRows { rows: rows.to_vec(), next: None });
         assert_eq!(check(&settings, &reply(&rows)), Ok(()));
         assert!(check(&settings, &reply(&rows[..9])).unwrap_err().contains("complete records"));
         assert!(check(&settings, &reply(&[])).is_err());
