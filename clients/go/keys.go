@@ -64,15 +64,19 @@ func (k Keys) Get(ctx context.Context, key string) (*KeyEntry, error) {
 type PutOptions struct {
 	// TTL is the time after which the key expires. Without one it never does, even if it had an expiry.
 	TTL time.Duration
-	// IfRevision requires the key to have this revision.
-	IfRevision uint64
+	// IfRevision requires the key to have this revision. No key has revision 0, so that is refused: use IfAbsent.
+	IfRevision *uint64
 	// IfAbsent requires the key not to exist.
 	IfAbsent bool
 }
 
 // Put sets a key, and returns its new revision.
 func (k Keys) Put(ctx context.Context, key string, value []byte, options PutOptions) (uint64, error) {
-	revision, err := k.write(ctx, k.once(putting(key, value, options)))
+	return k.put(ctx, putting(key, value, options))
+}
+
+func (k Keys) put(ctx context.Context, r request) (uint64, error) {
+	revision, err := k.write(ctx, k.once(r))
 	if err == nil && revision == 0 {
 		detail := "the put took effect before the cluster was restored, so its revision is lost"
 		return 0, &Error{Kind: ErrResultLost, Code: "result_lost", detail: detail}
@@ -82,8 +86,8 @@ func (k Keys) Put(ctx context.Context, key string, value []byte, options PutOpti
 
 // DeleteOptions are the condition of a deletion. The zero value has none.
 type DeleteOptions struct {
-	// IfRevision requires the key to have this revision.
-	IfRevision uint64
+	// IfRevision requires the key to have this revision. No key has revision 0, so that is refused.
+	IfRevision *uint64
 }
 
 // Delete deletes a key, and returns whether it existed.
@@ -226,21 +230,25 @@ func putting(key string, value []byte, options PutOptions) request {
 	}
 	if options.IfAbsent {
 		r.header["If-None-Match"] = "*"
-		if options.IfRevision != 0 {
+		if options.IfRevision != nil {
 			r.path.err = invalid("a key cannot both have a revision and be absent")
 		}
 	}
 	return r
 }
 
-func deleting(key string, revision uint64) request {
+func deleting(key string, revision *uint64) request {
 	return ifRevision(aboutKey("DELETE", key), revision)
 }
 
-func ifRevision(r request, revision uint64) request {
-	if revision != 0 {
-		r.header["If-Match"] = fmt.Sprintf(`"%d"`, revision)
+func ifRevision(r request, revision *uint64) request {
+	if revision == nil {
+		return r
 	}
+	if *revision == 0 {
+		r.path.err = invalid("no key has revision 0; to put a key only if it does not exist, use IfAbsent")
+	}
+	r.header["If-Match"] = fmt.Sprintf(`"%d"`, *revision)
 	return r
 }
 

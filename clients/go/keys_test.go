@@ -76,7 +76,9 @@ func TestAMistakeWithKeysIsRefusedAndNothingIsSent(t *testing.T) {
 	ctx, keys := t.Context(), c.Keys()
 	for _, err := range []error{
 		failure(keys.Get(ctx, "")),
-		failure(keys.Put(ctx, "k", nil, PutOptions{IfRevision: 1, IfAbsent: true})),
+		failure(keys.Put(ctx, "k", nil, PutOptions{IfRevision: Ptr[uint64](1), IfAbsent: true})),
+		failure(keys.Put(ctx, "k", nil, PutOptions{IfRevision: Ptr[uint64](0)})),
+		failure(keys.Delete(ctx, "k", DeleteOptions{IfRevision: Ptr[uint64](0)})),
 		failure(keys.WithIdempotencyKey(" k").Add(ctx, "k", 1)),
 		failure(keys.Transact(ctx, KeyTransaction{Reads: []KeyRead{{Key: "\xff"}}})),
 		failure(keys.Lock(ctx, "k", LockOptions{})),
@@ -90,7 +92,7 @@ func TestEachWriteKeepsItsOwnIdempotencyKey(t *testing.T) {
 	done := bodies(`{"revision":"7","deleted":true,"results":[{"number":"1"}],"reads":[]}`)[0]
 	c, seen := fake(t, Config{}, slices.Repeat([]response{cut, done}, 4))
 	ctx, keys := t.Context(), c.Keys()
-	equal(t, must(keys.Put(ctx, "k", nil, PutOptions{IfRevision: 6})), 7)
+	equal(t, must(keys.Put(ctx, "k", nil, PutOptions{IfRevision: Ptr[uint64](6)})), 7)
 	equal(t, must(keys.Delete(ctx, "k", DeleteOptions{})), true)
 	equal(t, must(keys.Add(ctx, "k", 1)), 1)
 	must(keys.WithIdempotencyKey("mine").Add(ctx, "k", 1))
@@ -161,6 +163,38 @@ func TestALockRecoversFromLostRenewalsAndLeavesNoHistory(t *testing.T) {
 	equal(t, lock.Token, 1)
 	equal(t, *lock.KeyCondition().Equals, fmt.Sprintf("%x", seen()[0].body))
 	equal(t, summary(seen()), []string{"PUT * once", `PUT "1"`, `PUT "1"`, "GET", `PUT "2"`, `DELETE "3"`, `DELETE "3"`, "GET", `DELETE "4"`})
+}
+
+// late is the response to an acquisition that takes the time waited.
+var late = response{Body: written(1).Body, Fault: "late"}
+
+func TestASlowAcquisitionIsRenewedBeforeItReturns(t *testing.T) {
+	t.Parallel()
+	c, seen := fake(t, Config{}, []response{late, written(2)})
+	lock := must(c.Keys().TryLock(t.Context(), "k", LockOptions{TTL: waited}))
+	equal(t, summary(seen())[:2], []string{"PUT * once", `PUT "1"`})
+	equal(t, lock.Token, 1)
+	equal(t, context.Cause(lock.Context()), nil)
+	equal(t, lock.Release(t.Context()), nil)
+}
+
+func TestAnAcquisitionThatHasAlreadyEndedCountsAsFailed(t *testing.T) {
+	t.Parallel()
+	gone := problem(404, "no_such_key", "refused")
+	c, _ := fake(t, Config{}, []response{late, stale, value("other", 2), late, stale, gone, gone, written(3)})
+	options := LockOptions{TTL: 2 * waited}
+	err := failure(c.Keys().TryLock(t.Context(), "k", options))
+	equal(t, errors.Is(err, ErrRejected), true)
+	equal(t, Code(err), "precondition_failed")
+	lock := must(c.Keys().Lock(t.Context(), "k", options))
+	equal(t, lock.Token, 3)
+	equal(t, lock.Release(t.Context()), nil)
+}
+
+func TestAnAcquisitionWithoutAnAnswerDoesNotAdviseARepetition(t *testing.T) {
+	c, _ := fake(t, Config{Timeout: 300 * time.Millisecond}, []response{unavailable})
+	message := failure(c.Keys().Lock(t.Context(), "k", LockOptions{TTL: time.Hour})).Error()
+	equal(t, []bool{strings.Contains(message, "may stay taken"), strings.Contains(message, "idempotency")}, []bool{true, false})
 }
 
 func TestALockThatCannotBeRenewedIsLost(t *testing.T) {

@@ -23,6 +23,8 @@ const (
 // ErrLockLost is the [context.Cause] of a lock's context if it has expired, was taken away, or was not renewed in time.
 var ErrLockLost = errors.New("drachma: the lock is lost")
 
+var errLockGone = errors.New("it has expired, or was taken away")
+
 // LockOptions say how to acquire a lock.
 type LockOptions struct {
 	// TTL is required. If this process dies, the lock is free after this time.
@@ -45,20 +47,32 @@ type Lock struct {
 }
 
 // TryLock acquires a lock, or fails with [ErrRejected] and the code "precondition_failed" if it is taken. Ending ctx has no
-// effect on a lock that was acquired.
+// effect on a lock that was acquired. After [ErrNotFinal], as when ctx ends first, the lock may stay taken for its TTL.
 func (k Keys) TryLock(ctx context.Context, key string, options LockOptions) (*Lock, error) {
 	if options.TTL <= 0 {
 		return nil, invalid("a lock needs a positive TTL")
 	}
 	// Each try needs its own idempotency key, or it would get the rejection of the first.
 	l := &Lock{keys: k.client.Keys(), key: key, value: strings.TrimSpace(options.Holder + " " + rand.Text()), ttl: options.TTL}
+	r := putting(key, []byte(l.value), PutOptions{TTL: l.ttl, IfAbsent: true})
+	r.advice = "the lock may stay taken for its TTL"
 	sent := time.Now()
-	token, err := l.keys.Put(ctx, key, []byte(l.value), PutOptions{TTL: l.ttl, IfAbsent: true})
+	token, err := l.keys.put(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	l.Token = token
 	l.revision.Store(token)
+	// A late response may be the replay of a put whose key has expired since.
+	for isFresh := time.Since(sent) <= l.ttl/3; !isFresh; {
+		sent = time.Now()
+		if isFresh, err = l.renew(ctx); errors.Is(err, errLockGone) {
+			detail := "the lock had ended when its acquisition was confirmed"
+			return nil, &Error{Kind: ErrRejected, Code: "precondition_failed", detail: detail}
+		} else if err != nil {
+			return nil, err
+		}
+	}
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
 	go func() { l.end(l.keep(sent)) }()
 	return l, nil
@@ -138,7 +152,7 @@ func (l *Lock) KeyCondition() KeyCondition {
 func (l *Lock) Release(ctx context.Context) error {
 	l.end(nil)
 	for {
-		_, err := l.keys.write(ctx, deleting(l.key, l.revision.Load()))
+		_, err := l.keys.write(ctx, deleting(l.key, Ptr(l.revision.Load())))
 		if Code(err) != "precondition_failed" {
 			return err
 		}
@@ -157,7 +171,10 @@ func (l *Lock) keep(renewed time.Time) error {
 			return fmt.Errorf("%w: it was not renewed in time", ErrLockLost)
 		}
 		// A node that hangs must leave time to try another one.
-		switch isRenewed, err := l.renew(min(l.ttl/3, left)); {
+		ctx, end := context.WithTimeout(context.WithoutCancel(l.ctx), min(l.ttl/3, left))
+		isRenewed, err := l.renew(ctx)
+		end()
+		switch {
 		case isRenewed:
 			renewed = sent
 		case errors.Is(err, ErrNotFinal):
@@ -170,11 +187,9 @@ func (l *Lock) keep(renewed time.Time) error {
 }
 
 // renew makes one try. If that neither renews nor fails, it has found the key's present revision.
-func (l *Lock) renew(limit time.Duration) (bool, error) {
-	ctx, end := context.WithTimeout(context.WithoutCancel(l.ctx), limit)
-	defer end()
+func (l *Lock) renew(ctx context.Context) (bool, error) {
 	// Without an idempotency key, such a write leaves no history. It cannot commit twice.
-	revision, err := l.keys.write(ctx, putting(l.key, []byte(l.value), PutOptions{TTL: l.ttl, IfRevision: l.revision.Load()}))
+	revision, err := l.keys.write(ctx, putting(l.key, []byte(l.value), PutOptions{TTL: l.ttl, IfRevision: Ptr(l.revision.Load())}))
 	if err == nil {
 		l.revision.Store(revision)
 	}
@@ -183,7 +198,7 @@ func (l *Lock) renew(limit time.Duration) (bool, error) {
 	}
 	isOwn, err := l.catchUp(ctx)
 	if err == nil && !isOwn {
-		err = errors.New("it has expired, or was taken away")
+		err = errLockGone
 	}
 	return false, err
 }

@@ -58,6 +58,8 @@ type request struct {
 	body any
 	// name is that of a payment, and idempotencyKey that of a write of keys.
 	name, idempotencyKey string
+	// advice replaces the advice to repeat a call that has no final answer.
+	advice string
 	// writes says whether the request can change anything.
 	writes bool
 	// polls says whether the node holds it until there is something new.
@@ -228,7 +230,9 @@ func (c *call) giveUp(r request, problem *Problem, err error) *Error {
 	default:
 		e.detail = "the call ended before it was its turn"
 	}
-	if r.name != "" {
+	if r.advice != "" {
+		e.detail = r.advice + "; " + e.detail
+	} else if r.name != "" {
 		e.detail = fmt.Sprintf("money may have moved: repeat the call with the name %s, or cancel it; %s", r.name, e.detail)
 	} else if r.idempotencyKey != "" {
 		e.detail = fmt.Sprintf("the write may have taken effect: repeat it only with the idempotency key %s; %s", r.idempotencyKey, e.detail)

@@ -160,8 +160,7 @@ def test_a_retry_never_adds_twice_or_undoes_a_later_write(driver: Driver) -> Non
     key = f"{driver.name}/retried"
     with driver.losing(lambda: "value" in driver.stored(key)):
         added = driver.ask("add", key, delta=7)
-    # Only the clients for HTTP read the key to recover the sum.
-    assert added == DONE | {"number": "7"} or (driver.name, added["outcome"]) == ("rs", "result_lost")
+    assert added == DONE | {"number": "7"}
     assert driver.stored(key)["value"] == hexed("7")
     for action, effect in [("put", hexed("early")), ("delete", None)]:
 

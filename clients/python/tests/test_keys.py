@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
@@ -47,6 +48,8 @@ UNAVAILABLE, STALE = problem(503, "unavailable", "unknown"), problem(412, "preco
         lambda keys: keys.put("k", "v", ttl=0),
         lambda keys: keys.put("k", "v", ttl=float("nan")),
         lambda keys: keys.put("k", "v", if_revision=0),
+        lambda keys: keys.put("k", "v", if_revision=None),
+        lambda keys: keys.delete("k", if_revision=None),
         lambda keys: keys.put("k", "v", if_revision=1, if_absent=True),
         lambda keys: keys.delete("k", idempotency_key=""),
         lambda keys: keys.transact(reads="ab"),
@@ -115,7 +118,10 @@ def script(fake: Fake, *responses: Json | int) -> None:
 
     def respond(_: Seen) -> Json:
         given = responses[min(len(fake.seen), len(responses)) - 1]
-        return value(fake.seen[0].body.decode(), given) if isinstance(given, int) else given
+        if isinstance(given, int):
+            return value(fake.seen[0].body.decode(), given)
+        time.sleep(given.get("delay", 0))
+        return given
 
     fake.respond = respond
 
@@ -138,6 +144,33 @@ async def test_a_lock_recovers_from_lost_renewals_and_leaves_no_history(fake: Fa
         assert (lock.token, lock.is_held, lock.condition) == (1, False, Is(b"k", fake.seen[0].body))
     renewal = ['PUT "1"', 'PUT "1"', "GET", 'PUT "2"']
     assert summary(fake) == ["PUT * once", *renewal, 'DELETE "3"', 'DELETE "3"', "GET", 'DELETE "4"']
+
+
+LATE, GONE = ok(revision="1") | {"delay": 1.1}, problem(404, "no_such_key")
+
+
+async def test_a_slow_acquisition_is_renewed_before_it_returns(fake: Fake, connect: Connect) -> None:
+    script(fake, LATE, CUT, STALE, 2, ok(revision="3"))
+    async with connect(fake.urls) as it:
+        lock = await it.start(it.client.keys.lock, "k", ttl=1)
+        assert summary(fake)[:5] == ["PUT * once", 'PUT "1"', 'PUT "1"', "GET", 'PUT "2"']
+        assert (lock.token, lock.is_held) == (1, True)
+
+
+async def test_an_acquisition_that_has_already_ended_counts_as_failed(fake: Fake, connect: Connect) -> None:
+    script(fake, LATE, STALE, value("other", 2), LATE, STALE, GONE, GONE, ok(revision="3"))
+    async with connect(fake.urls) as it:
+        with pytest.raises(ConditionFailed):
+            await it.start(it.client.keys.lock, "k", ttl=3, wait=0)
+        assert (await it.start(it.client.keys.lock, "k", ttl=3)).token == 3
+
+
+def test_an_acquisition_without_an_answer_does_not_advise_a_repetition(fake: Fake) -> None:
+    fake.give(UNAVAILABLE)
+    with drachma.Client(fake.urls, "t", timeout=0.3) as client, pytest.raises(drachma.NotFinal) as caught:
+        client.keys.lock("k", ttl=30)
+    assert "may stay taken" in str(caught.value)
+    assert "idempotency" not in str(caught.value)
 
 
 @pytest.mark.parametrize("renewal", [{"fault": "silence"}, UNAVAILABLE, problem(403, "denied")], ids=str)

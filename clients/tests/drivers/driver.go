@@ -260,7 +260,7 @@ func answer(client *drachma.Client, l line) result {
 type keyLine struct {
 	Action, Value, Other, Name, Debit, Credit string
 	TTLMs                                     time.Duration `json:"ttl_ms"`
-	IfRevision                                uint64        `json:"if_revision,string"`
+	IfRevision                                *uint64       `json:"if_revision,string"`
 	IfAbsent                                  bool          `json:"if_absent"`
 	Delta                                     int64
 }
@@ -294,7 +294,7 @@ func (s *keySession) changes(count int) (result, error) {
 
 func transact(ctx context.Context, keys drachma.Keys, l line) (result, error) {
 	done, err := keys.Transact(ctx, drachma.KeyTransaction{
-		Conditions: []drachma.KeyCondition{{Key: l.Key, Revision: fmt.Sprint(l.IfRevision), Hex: true}},
+		Conditions: []drachma.KeyCondition{{Key: l.Key, Revision: fmt.Sprint(*l.IfRevision), Hex: true}},
 		Writes:     []drachma.KeyWrite{{Key: l.Key, Append: &l.Value, Hex: true}, {Key: l.Other, Add: 2, Hex: true}},
 		Reads:      []drachma.KeyRead{{Key: l.Key, Hex: true}, {Key: l.Other, Hex: true}},
 	})

@@ -195,22 +195,22 @@ class KeySession:
     async def call(self, client: Client, line: Json) -> Json:
         keys, key, value = awaitable(client.keys), bytes.fromhex(line["key"]), bytes.fromhex(line["value"])
         ttl = line["ttl_ms"] / 1000 if "ttl_ms" in line else None
-        revision = int(line["if_revision"]) if "if_revision" in line else None
+        condition = {"if_revision": int(line["if_revision"])} if "if_revision" in line else {}
         match line["action"]:
             case "get":
                 if it := await keys.get(key):
                     return {"value": it.value.hex(), "revision": str(it.revision), "expires": it.expires_at is not None}
             case "put":
-                written = await keys.put(key, value, ttl=ttl, if_revision=revision, if_absent="if_absent" in line)
+                written = await keys.put(key, value, ttl=ttl, if_absent="if_absent" in line, **condition)
                 return {"revision": str(written)}
             case "delete":
-                await keys.delete(key, if_revision=revision)
+                await keys.delete(key, **condition)
             case "add":
                 return {"number": str(await keys.add(key, line["delta"]))}
             case "transact":
                 other = bytes.fromhex(line["other"])
                 conditions, writes = (
-                    [drachma.HasRevision(key, revision)],
+                    [drachma.HasRevision(key, condition["if_revision"])],
                     [drachma.Append(key, value), drachma.Add(other, 2)],
                 )
                 done = await keys.transact(conditions=conditions, writes=writes, reads=[key, other])

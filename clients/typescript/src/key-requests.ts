@@ -131,9 +131,10 @@ export class KeyRequests {
     value: Data,
     headers: Record<string, string>,
     options: CallOptions & { ttlMs?: number },
+    advice?: string,
   ): Promise<bigint> {
     const [path, body] = [pathOf(key, options.ttlMs), bytesOf("value", value)];
-    const request: Request = { method: "PUT", path, body, headers, writes: true };
+    const request: Request = { method: "PUT", path, body, headers, writes: true, advice };
     const { revision } = await this.send<api.KeyPutResult>(request, options);
     if (revision !== undefined) return BigInt(revision);
     const message = "The put took effect before the cluster was restored, so its revision is lost";

@@ -151,6 +151,7 @@ export class Keys {
    * Acquires a lock, which renews itself. Contenders get it in no particular order.
    *
    * @throws `RejectedError` with the code `precondition_failed` if it is still taken after `waitMs`.
+   * @throws `NotFinalError` after a timeout or an abort. The lock may then stay taken for its lifetime.
    */
   async lock(key: Data, options: LockOptions): Promise<Lock> {
     return acquire(this.#requests, key, options);

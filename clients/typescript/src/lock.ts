@@ -1,6 +1,6 @@
 // A lock: a key with a lifetime, whose value is unique to one acquisition.
 
-import { NotFinalError } from "./errors.js";
+import { NotFinalError, RejectedError } from "./errors.js";
 import { type Data, IF_ABSENT, type KeyRequests, bytesOf, hasCode, ifRevision, once } from "./key-requests.js";
 import { type CallOptions, sleep } from "./transport.js";
 import type * as api from "./types.js";
@@ -22,6 +22,7 @@ const SHORTEST_POLL_MS = 2_000;
 const LONGEST_POLL_MS = 6_000;
 /** Keeps a call that fails at once from being repeated in a tight loop. */
 const PAUSE_MS = 100;
+const ADVICE = "The lock may stay taken for its lifetime.";
 
 interface Claim {
   key: Uint8Array;
@@ -42,13 +43,30 @@ export class Lock {
   /** When the last confirmed write was sent. The key lives for at least its lifetime from then. */
   #renewedAt: number;
 
-  constructor(requests: KeyRequests, claim: Claim, token: bigint, sentAt: number) {
+  private constructor(requests: KeyRequests, claim: Claim, token: bigint, sentAt: number) {
     this.token = this.#revision = token;
     this.condition = { key: claim.key.toHex(), equals: bytesOf("holder", claim.value).toHex(), hex: true };
     this.#requests = requests;
     this.#claim = claim;
     this.#renewedAt = sentAt;
-    this.#keep().catch((error) => this.#ended.abort(error));
+  }
+
+  /** Makes one try to acquire a lock. For `Keys.lock` only. */
+  static async attempt(requests: KeyRequests, claim: Claim, signal?: AbortSignal): Promise<Lock> {
+    const { key, value, ttlMs } = claim;
+    const sentAt = performance.now();
+    // Each try needs its own idempotency key, or it would get the rejection of the first.
+    const token = await requests.put(key, value, { ...IF_ABSENT, ...once() }, { ttlMs, signal }, ADVICE);
+    const lock = new Lock(requests, claim, token, sentAt);
+    // A late response may be the replay of a put whose key has expired since.
+    const isLate = performance.now() - sentAt > ttlMs / 3;
+    while (isLate && lock.#renewedAt === sentAt) {
+      if (!(await lock.#renew(() => ({ signal })))) {
+        throw new RejectedError("The lock had ended when its acquisition was confirmed", "precondition_failed");
+      }
+    }
+    lock.#keep().catch((error) => lock.#ended.abort(error));
+    return lock;
   }
 
   /** Aborts once the lock is released, taken away, or not renewed in time. Only `condition` and `token` are proof. */
@@ -88,7 +106,7 @@ export class Lock {
         continue;
       }
       try {
-        await this.#renew();
+        if (!(await this.#renew(() => this.#callOptions()))) throw new Error("the lock has expired, or was taken away");
       } catch (error) {
         if (!(error instanceof NotFinalError)) throw error;
         await sleep(Math.min(PAUSE_MS, this.#callOptions().timeoutMs), this.signal);
@@ -96,17 +114,19 @@ export class Lock {
     }
   }
 
-  async #renew(): Promise<void> {
+  /** Makes one try. False means that the key is gone, or has another holder. */
+  async #renew(options: () => CallOptions): Promise<boolean> {
     const { key, value, ttlMs } = this.#claim;
     const sentAt = performance.now();
     try {
       // Without an idempotency key, such a write leaves no history. It cannot commit twice.
       const headers = ifRevision(this.#revision);
-      this.#revision = await this.#requests.put(key, value, headers, { ttlMs, ...this.#callOptions() });
+      this.#revision = await this.#requests.put(key, value, headers, { ttlMs, ...options() });
       this.#renewedAt = sentAt;
+      return true;
     } catch (error) {
       if (!hasCode(error, "precondition_failed")) throw error;
-      if (!(await this.#catchUp(this.#callOptions()))) throw new Error("the lock has expired, or was taken away");
+      return this.#catchUp(options());
     }
   }
 
@@ -130,11 +150,8 @@ export async function acquire(requests: KeyRequests, key: Data, options: LockOpt
   const claim = { key: bytesOf("key", key), value: `${holder} ${crypto.randomUUID()}`.trimStart(), ttlMs };
   const deadline = performance.now() + waitMs;
   for (;;) {
-    const sentAt = performance.now();
     try {
-      // Each try needs its own idempotency key, or it would get the rejection of the first.
-      const token = await requests.put(claim.key, claim.value, { ...IF_ABSENT, ...once() }, { ttlMs, signal });
-      return new Lock(requests, claim, token, sentAt);
+      return await Lock.attempt(requests, claim, signal);
     } catch (error) {
       if (!hasCode(error, "precondition_failed")) throw error;
       if (!(await awaitAbsence(requests, claim.key, deadline, signal))) throw error;

@@ -52,6 +52,8 @@ export interface Request {
   returns?: "csv" | "value";
   /** Whether a response without the cursor `watch` counts as none. */
   needsWatch?: boolean;
+  /** Replaces the advice to repeat a call that has no final answer. */
+  advice?: string;
 }
 
 /** A node's response. The body of a successful one is parsed JSON, CSV text, or the bytes of a value. */
@@ -319,7 +321,8 @@ export class Call {
   }
 }
 
-function adviceFor({ name, headers }: Request): string {
+function adviceFor({ name, headers, advice }: Request): string {
+  if (advice) return ` ${advice}`;
   if (name) return ` Money may have moved: repeat the call with the name ${name}, or cancel it.`;
   const key = headers?.["Idempotency-Key"];
   return key ? ` The write may have taken effect: repeat it only with the idempotency key ${key}.` : "";

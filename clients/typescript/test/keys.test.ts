@@ -136,6 +136,30 @@ test("a lock recovers from lost renewals, and leaves no history", async (t) => {
   assert.deepEqual(seen.map(summary), ["PUT * once", ...renewal, 'DELETE "3"', 'DELETE "3"', "GET", 'DELETE "4"']);
 });
 
+const late = { ...written(1), delayMs: 1100 };
+
+test("a slow acquisition is renewed before it returns", async (t) => {
+  const { drachma, seen } = await fake(t, [late, written(2)]);
+  await using lock = await drachma.keys.lock("k", { ttlMs: 1000 });
+  assert.deepEqual(seen.map(summary), ["PUT * once", 'PUT "1"']);
+  assert.deepEqual([lock.token, lock.signal.aborted], [1n, false]);
+});
+
+test("an acquisition that has already ended counts as failed", async (t) => {
+  const gone = problem(404, "no_such_key");
+  const { drachma } = await fake(t, [late, stale, value("other", 2), late, stale, gone, gone, written(3)]);
+  const taken = { name: "RejectedError", code: "precondition_failed" };
+  await assert.rejects(drachma.keys.lock("k", { ttlMs: 3000, waitMs: 0 }), taken);
+  await using lock = await drachma.keys.lock("k", { ttlMs: 3000 });
+  assert.equal(lock.token, 3n);
+});
+
+test("an acquisition without an answer does not advise a repetition", async (t) => {
+  const { drachma } = await fake(t, [unavailable], { timeoutMs: 300 });
+  const message = /^(?!.*idempotency).*may stay taken/;
+  await assert.rejects(drachma.keys.lock("k", { ttlMs: 30_000 }), { name: "NotFinalError", message });
+});
+
 for (const renewal of [{ fault: "silence" } as const, unavailable, problem(403, "denied")]) {
   test(`a lock is lost after ${JSON.stringify(renewal)}`, { timeout: 20_000 }, async (t) => {
     const { drachma } = await fake(t, [written(1), renewal]);

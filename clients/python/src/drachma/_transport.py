@@ -78,6 +78,8 @@ class Request(Generic[R]):
     # Whether `parse` gets a `Raw`.
     is_raw: bool = False
     headers: Mapping[str, str] = field(default_factory=dict)
+    # Replaces the advice to repeat a call that has no final answer.
+    advice: str | None = None
 
     @property
     def writes(self) -> bool:
@@ -398,7 +400,9 @@ def _encode(request: Request[R]) -> tuple[str, bytes | None]:
 
 def _not_final(last: _Failure, request: Request[R]) -> NotFinal:
     advice = ""
-    if request.name:
+    if request.advice:
+        advice = f" {request.advice}"
+    elif request.name:
         advice = f" Money may have moved: repeat the call with the name {request.name}, or cancel it."
     elif key := request.headers.get("Idempotency-Key"):
         advice = f" The write may have taken effect: repeat it only with the idempotency key {key}."

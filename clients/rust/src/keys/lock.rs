@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{KeyError, KeyEvent, KeyWrite, Keys, key_of, value_of};
 use crate::books::Check;
-use crate::{Key, KeyCondition, KeyEntry, Revision, Value, new_id};
+use crate::{Condition, Key, KeyCondition, KeyEntry, Revision, Value, new_id};
 
 /// The shortest and the longest time after which a contender reads the key again. A watch usually wakes it earlier, but
 /// stalls while any group is down.
@@ -50,7 +50,7 @@ pub struct Lock {
 
 impl Keys {
     /// Acquires a lock unless its key exists. The key's value is `holder`, a space and a random id, so others can read
-    /// who leads.
+    /// who leads. An acquisition that was so slow that it has already ended also yields `None`.
     ///
     /// # Errors
     /// After [`KeyError::Unknown`], or if the future is dropped, the lock may stay taken for its lifetime.
@@ -58,14 +58,25 @@ impl Keys {
         let key = key_of(key)?;
         let value = value_of(format!("{holder} {}", new_id()))?;
         let written_at = Instant::now();
-        match self.put_expiring(key.as_bytes(), value.as_bytes(), ttl).if_absent().await {
-            Ok(token) => Ok(Some(Lock { keys: self.clone(), key, value, ttl, token, revision: token, written_at })),
-            Err(KeyError::ConditionFailed) => Ok(None),
-            Err(error) => Err(error),
+        let token = match self.put_expiring(key.as_bytes(), value.as_bytes(), ttl).if_absent().await {
+            Ok(token) => token,
+            Err(KeyError::ConditionFailed) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let mut lock = Lock { keys: self.clone(), key, value, ttl, token, revision: token, written_at };
+        // A late response may be the replay of a put whose key has expired since.
+        if written_at.elapsed() > ttl / 3 {
+            match lock.renew().await {
+                Ok(()) => {}
+                Err(KeyError::LockLost) => return Ok(None),
+                Err(error) => return Err(error),
+            }
         }
+        Ok(Some(lock))
     }
 
-    /// As [`Keys::try_lock`], but waits without a limit while the lock is taken. Contenders are not served in order.
+    /// As [`Keys::try_lock`], but waits without a limit while the lock is taken, even through an outage. Contenders
+    /// are not served in order.
     ///
     /// # Errors
     /// As [`Keys::try_lock`].
@@ -75,15 +86,26 @@ impl Keys {
             if let Some(lock) = self.try_lock(key, holder, ttl).await? {
                 return Ok(lock);
             }
-            // Wait with reads, because each failed attempt leaves an outcome in the history.
-            while let Some(entry) = self.get(key).await? {
-                let deletion = async {
-                    // Without a watch, the next read finds out.
-                    if self.await_deletion(key).await.is_err() {
-                        pending::<()>().await;
-                    }
-                };
-                let _ = timeout(time_to_recheck(&entry), Box::pin(deletion)).await;
+            self.await_absence(key).await?;
+        }
+    }
+
+    /// Only reads, because each failed attempt to acquire leaves an outcome in the history.
+    async fn await_absence(&self, key: &[u8]) -> Result<(), KeyError> {
+        loop {
+            match self.get(key).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(entry)) => {
+                    let deletion = async {
+                        // Without a watch, the next read finds out.
+                        if self.await_deletion(key).await.is_err() {
+                            pending::<()>().await;
+                        }
+                    };
+                    let _ = timeout(time_to_recheck(&entry), Box::pin(deletion)).await;
+                }
+                Err(KeyError::Unknown(_)) => sleep(MIN_RECHECK).await,
+                Err(error) => return Err(error),
             }
         }
     }
@@ -116,7 +138,16 @@ impl Lock {
     /// The condition that lets a [payment](crate::books::Payment::conditions) commit only while this acquisition holds
     /// the lock. It stays valid across renewals.
     pub fn condition(&self) -> Check {
-        Check::Is(KeyCondition { key: self.key.clone(), value: Some(self.value.clone()) })
+        Check::Is(self.own_value())
+    }
+
+    /// As [`Lock::condition`], for [`Client::transact`](crate::Client::transact).
+    pub fn key_condition(&self) -> Condition {
+        Condition::Is(self.own_value())
+    }
+
+    fn own_value(&self) -> KeyCondition {
+        KeyCondition { key: self.key.clone(), value: Some(self.value.clone()) }
     }
 
     /// Begins the lock's lifetime again. This leaves nothing in the history.

@@ -50,7 +50,8 @@ pub enum KeyError {
     /// There is no final answer. A write may have taken effect, or may still do so.
     #[error("no final answer ({}); a write may have taken effect", .0.name())]
     Unknown(Status),
-    /// The addition has committed with this revision, but the response was lost, and the cluster no longer has the sum.
+    /// The addition has committed with this revision, but the response was lost, and the key has been written again
+    /// since, or cannot be read.
     #[error("the addition has committed at revision {0}, but its result is no longer known")]
     ResultLost(Revision),
     /// The lock has expired or was deleted, and may have another holder.
@@ -118,11 +119,16 @@ impl Keys {
 
     /// Adds to a counter, and returns the sum. A key that does not exist counts as 0.
     pub async fn add(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<i64, KeyError> {
-        let done = self.commit(Vec::new(), Operation::Add(Add { key: key_of(key)?, delta })).await?;
-        match done.replies.as_deref() {
-            Some([Reply::Number(sum)]) => Ok(*sum),
-            _ => Err(KeyError::ResultLost(revision_of(&done)?)),
+        let key = key_of(key)?;
+        let done = self.commit(Vec::new(), Operation::Add(Add { key: key.clone(), delta })).await?;
+        if let Some([Reply::Number(sum)]) = done.replies.as_deref() {
+            return Ok(*sum);
         }
+        // A replay lacks the sum, but the key has it until its next write.
+        let revision = revision_of(&done)?;
+        let entry = self.get(key.as_bytes()).await.ok().flatten();
+        let unchanged = entry.filter(|entry| entry.revision == revision);
+        unchanged.and_then(|entry| entry.value.number()).ok_or(KeyError::ResultLost(revision))
     }
 
     /// All keys that begin with a prefix and that the user may read, in order. It is no snapshot. To bound the memory

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use drachma_client::keys::KeyError;
 use drachma_client::{
-    Condition, Key, KeyEntry, Level, Operation, Outcome, Reason, Reply as Yielded, Revision, RevisionCondition,
-    ScanRows, Slot, Status, Transaction, Value, new_id,
+    Condition, Key, KeyCondition, KeyEntry, Level, Operation, Outcome, Reason, Reply as Yielded, Revision,
+    RevisionCondition, ScanRows, Slot, Status, Transaction, Value, new_id,
 };
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::changes::ownership_checksum;
@@ -19,6 +19,7 @@ use drachma_protocol::placement::map::ShardMap;
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, refused};
 
 const TTL: Duration = Duration::from_secs(30);
+const DELAY: Duration = Duration::from_millis(20);
 
 fn failed_condition(received: &ReceivedRequest) -> Reply {
     received.reply_to_all(&TransferResult::Done(Outcome::Rejected(Reason::Condition)).into())
@@ -67,6 +68,9 @@ struct Store {
     entry: Option<KeyEntry>,
     revisions: u64,
     loses_next_response: bool,
+    delays_next_response: bool,
+    /// Whether the next write has expired by the time of its response.
+    expires_next_write: bool,
     is_down: bool,
 }
 
@@ -94,11 +98,17 @@ impl Store {
             Operation::Put(put) => Some(KeyEntry { value: put.value.clone(), revision, expires_at: None }),
             _ => None,
         };
+        if std::mem::take(&mut self.expires_next_write) {
+            self.entry = None;
+        }
         if std::mem::take(&mut self.loses_next_response) {
             return Reply::HangUp;
         }
         let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
-        received.reply_to_all(&TransactionDone { revision: Some(revision), ..committed })
+        match received.reply_to_all(&TransactionDone { revision: Some(revision), ..committed }) {
+            Reply::Answer(response) if std::mem::take(&mut self.delays_next_response) => Reply::Later(DELAY, response),
+            reply => reply,
+        }
     }
 }
 
@@ -141,6 +151,55 @@ async fn a_lock_is_kept_alive_until_a_lifetime_passes_without_a_renewal() {
     assert!((12..=16).contains(&store.lock().unwrap().revisions));
     store.lock().unwrap().is_down = true;
     assert_eq!(tokio::time::timeout(TTL, lock.keep_alive()).await, Ok(KeyError::LockLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_acquisition_is_renewed_or_counts_as_failed() {
+    for has_expired in [false, true] {
+        let (fake, store) = store().await;
+        let keys = fake.client().await.keys();
+        *store.lock().unwrap() =
+            Store { delays_next_response: true, expires_next_write: has_expired, ..Store::default() };
+        let lock = keys.try_lock("lock", "a", DELAY).await;
+        assert_eq!(lock.unwrap().map(|lock| lock.token()), (!has_expired).then_some(Revision(1)));
+        assert_eq!(store.lock().unwrap().revisions, if has_expired { 1 } else { 2 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_contender_waits_through_an_outage() {
+    let (fake, store) = store().await;
+    let keys = fake.client().await.keys();
+    let holder = keys.try_lock("lock", "a", TTL).await.unwrap().unwrap();
+    let outage = async {
+        tokio::time::sleep(TTL).await;
+        store.lock().unwrap().is_down = true;
+        tokio::time::sleep(5 * TTL).await;
+        *store.lock().unwrap() = Store { revisions: 1, ..Store::default() };
+    };
+    let (next, ()) = tokio::join!(keys.lock("lock", "b", TTL), outage);
+    let next = next.unwrap();
+    assert!(next.token() > holder.token());
+    let value = keys.get("lock").await.unwrap().map(|entry| entry.value);
+    assert_eq!(next.key_condition(), Condition::Is(KeyCondition { key: Key::new("lock").unwrap(), value }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_sum_is_read_from_the_key_unless_it_was_written_again() {
+    for (revision, expected) in [(Revision(7), Ok(41)), (Revision(8), Err(KeyError::ResultLost(Revision(7))))] {
+        let fake = FakeCluster::start(&[&[1]], &[], move |received| match &received.request.call {
+            Call::Command(_) => {
+                let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
+                received.reply_to_all(&TransactionDone { revision: Some(Revision(7)), ..committed })
+            }
+            Call::Query(_) => {
+                queried(Yielded::Value(Some(KeyEntry { value: Value::from(41_i64), revision, expires_at: None })))
+            }
+            _ => Reply::Silence,
+        })
+        .await;
+        assert_eq!(fake.client().await.keys().add("k", 1).await, expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]

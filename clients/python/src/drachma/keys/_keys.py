@@ -12,6 +12,7 @@ from .._transport import Timeout, Transport
 from ..books._types import Add, Append, Data, Delete, Duration, HasRevision, Is, IsNot, Put, Swap
 from . import _requests as requests
 from ._lock import AsyncLock, Lock, acquire
+from ._requests import Unset
 from ._types import Commit, Entry, ResultLost
 from ._watch import AsyncWatch, Watch
 
@@ -37,20 +38,26 @@ class Keys:
         value: Data,
         *,
         ttl: Duration | None = None,
-        if_revision: int | None = None,
+        if_revision: int | Unset = Unset.UNSET,
         if_absent: bool = False,
         idempotency_key: str | None = None,
         timeout: Timeout = None,
     ) -> int:
         """Sets a key, and returns its new revision. It expires after `ttl` seconds; without one, never.
 
-        Raises `ConditionFailed` if the key does not have `if_revision`, or exists despite `if_absent`.
+        Raises `ConditionFailed` if the key does not have `if_revision`, or exists despite `if_absent`. `None` and 0
+        are refused as revisions.
         """
         headers = requests.precondition(if_revision, if_absent) | requests.once(idempotency_key)
         return await requests.put(self._transport, key, value, ttl, headers, timeout)
 
     async def delete(
-        self, key: Data, *, if_revision: int | None = None, idempotency_key: str | None = None, timeout: Timeout = None
+        self,
+        key: Data,
+        *,
+        if_revision: int | Unset = Unset.UNSET,
+        idempotency_key: str | None = None,
+        timeout: Timeout = None,
     ) -> bool:
         """Deletes a key, and returns whether it existed. Raises `ConditionFailed` if it lacks `if_revision`."""
         headers = requests.precondition(if_revision) | requests.once(idempotency_key)
@@ -108,6 +115,8 @@ class Keys:
 
         While it is taken, this waits for up to `wait` seconds, and then raises `ConditionFailed`. Contenders get it in
         no particular order. The key's value is `holder`, a space and a random id, so others can read who has it.
+
+        After `drachma.NotFinal`, or if the call is cancelled, the lock may stay taken for its `ttl`.
         """
         return await acquire(self._transport, key, ttl, holder, wait)
 

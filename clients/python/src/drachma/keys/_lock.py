@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 import time
 import uuid
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from .._errors import DrachmaError, NotFinal, Refused
+from .._errors import DrachmaError, NotFinal, Reason, Refused
 from .._io import Blocking, Signal, blocking, run
 from .._transport import LONGEST_TIMEOUT, Timeout, Transport, seconds_of
 from ..books import _requests as parts
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 _SHORTEST_POLL, _LONGEST_POLL = 2, 6
 # Keeps a call that fails at once from being repeated in a tight loop.
 _PAUSE = 0.1
+_ADVICE = "The lock may stay taken for its ttl."
 
 
 class AsyncLock:
@@ -39,7 +41,6 @@ class AsyncLock:
         self._renewed = began
         self._has_ended = False
         self._waiters: set[Signal] = set()
-        self._keeper = transport.io.spawn(self._keep())
 
     @property
     def is_held(self) -> bool:
@@ -82,11 +83,22 @@ class AsyncLock:
         with suppress(NotFinal):
             await self.release(min(max(self._ttl, 1), self._transport.timeout))
 
+    async def _start(self) -> bool:
+        """Begins to renew the lock. False means that it has already ended."""
+        acquired = self._renewed
+        # A late response may be the replay of a put whose key has expired since.
+        if time.monotonic() - acquired > self._ttl / 3:
+            while self._renewed == acquired:
+                if not await self._renew(lambda: self._transport.timeout):
+                    return False
+        self._keeper = self._transport.io.spawn(self._keep())
+        return True
+
     async def _keep(self) -> None:
         try:
             while not await self.wait_lost(self._renewed + self._ttl / 3 - time.monotonic()):
                 try:
-                    if not await self._renew():
+                    if not await self._renew(self._time_for_call):
                         return
                 except NotFinal:
                     await self.wait_lost(min(_PAUSE, self._ttl / 10))
@@ -96,14 +108,14 @@ class AsyncLock:
         finally:
             self._end()
 
-    async def _renew(self) -> bool:
+    async def _renew(self, time_for_call: Callable[[], float]) -> bool:
         """Makes one try. False means that the key is gone, or has another holder."""
         began = time.monotonic()
         try:
-            headers, timeout = self._if_unchanged(), self._time_for_call()
+            headers, timeout = self._if_unchanged(), time_for_call()
             self._revision = await requests.put(self._transport, self._key, self._value, self._ttl, headers, timeout)
         except DrachmaError as error:
-            return await self._catch_up(error, self._time_for_call())
+            return await self._catch_up(error, time_for_call())
         self._renewed = began
         return True
 
@@ -166,14 +178,23 @@ async def acquire(transport: Transport, key: Data, ttl: Duration, holder: str, w
     value = parts.as_bytes(f"{holder} {uuid.uuid4()}".lstrip(), "holder")
     while True:
         # Each try needs its own idempotency key, or it would get the rejection of the first.
-        headers = requests.precondition(None, if_absent=True) | requests.once(None)
+        headers = requests.precondition(if_absent=True) | requests.once(None)
         began = time.monotonic()
         try:
-            token = await requests.put(transport, key, value, seconds, headers, None)
-            return AsyncLock(transport, key, value, seconds, token, began)
+            token = await requests.put(transport, key, value, seconds, headers, None, advice=_ADVICE)
+            lock = AsyncLock(transport, key, value, seconds, token, began)
+            if await lock._start():
+                return lock
+            raise _ended_early()
         except ConditionFailed:
             if not await _await_absence(transport, key, deadline):
                 raise
+
+
+def _ended_early() -> ConditionFailed:
+    error = ConditionFailed("The lock had ended when its acquisition was confirmed", "precondition_failed")
+    error.reason, error.replayed = Reason.CONDITION, False
+    return error
 
 
 async def _await_absence(transport: Transport, key: bytes, deadline: float) -> bool:

@@ -6,6 +6,7 @@ import re
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
+from enum import Enum
 from functools import partial
 from urllib.parse import quote
 
@@ -19,6 +20,12 @@ from ._types import Change, Commit, ConditionFailed, Entry, ResultLost
 
 # Libraries and proxies leave such a path alone. They may remove an empty segment, `.` or `..`, even if it is escaped.
 _PLAIN_KEY = re.compile(rb"[\w:-][\w.:-]*(/[\w:-][\w.:-]*)*")
+
+
+class Unset(Enum):
+    """The default of `if_revision`. With `None` for that, `entry and entry.revision` would drop the condition."""
+
+    UNSET = "unset"
 
 
 @dataclass(frozen=True)
@@ -51,8 +58,8 @@ def once(idempotency_key: str | None) -> dict[str, str]:
     return {"Idempotency-Key": parts.checked_name(name, "idempotency_key")}
 
 
-def precondition(if_revision: int | None, if_absent: bool = False) -> dict[str, str]:
-    if if_revision is None:
+def precondition(if_revision: int | Unset = Unset.UNSET, if_absent: bool = False) -> dict[str, str]:
+    if if_revision is Unset.UNSET:
         return {"If-None-Match": "*"} if if_absent else {}
     if if_absent:
         raise parts.invalid("a key cannot both have a revision and be absent", if_revision, "if_revision")
@@ -71,14 +78,22 @@ def _get(key: Data) -> Request[Entry]:
 
 
 async def put(
-    transport: Transport, key: Data, value: Data, ttl: Duration | None, headers: dict[str, str], timeout: Timeout
+    transport: Transport,
+    key: Data,
+    value: Data,
+    ttl: Duration | None,
+    headers: dict[str, str],
+    timeout: Timeout,
+    *,
+    advice: str | None = None,
 ) -> int:
     """Sets a key, and returns its revision."""
     path, query = _address(key)
     if ttl is not None:
         query["ttl"] = f"{parts.seconds(ttl, 'ttl'):f}"
     body = parts.as_bytes(value, "value")
-    done = await transport.send(Request("PUT", path, _commit, query, body, error=_error, headers=headers), timeout)
+    request = Request("PUT", path, _commit, query, body, error=_error, headers=headers, advice=advice)
+    done = await transport.send(request, timeout)
     if done.revision is None:
         raise ResultLost("The put took effect before the cluster was restored, so its revision is lost", "result_lost")
     return done.revision
