@@ -5,11 +5,15 @@
 //! with accounts or keys, and any other votes `Blocked` instead. Every further attempt is *ordered*: it asks each group
 //! only after all lower ones have voted, and so may wait in all of them.
 //!
+//! Asking in turn takes longer than a client may allow on a slow network, and a turn that comes just before the deadline
+//! is wasted, along with those of all that wait behind it. So an ordered attempt gets its whole time again whenever it
+//! moves on to the next group, or into a queue. It may then outlast its request, and the client's retry joins it.
+//!
 //! The home is asked by proposing `Begin`. Until then, the attempt has no record, and ends by presumed abort.
 
 use std::cmp::Reverse;
 
-use drachma_protocol::ids::{GroupId, TxnId};
+use drachma_protocol::ids::{Attempt, GroupId, TxnId};
 use drachma_protocol::message::command::{Begin, Command, Prepare};
 use drachma_protocol::message::txn::TxnMessage;
 
@@ -25,6 +29,7 @@ const HAS_ATTEMPT: &str = "only an attempt asks for votes";
 pub(super) fn ask_first_groups(id: TxnId, txn: &mut Txn, proposals: &mut Vec<Command>, cx: &mut Context<'_>) {
     let current = txn.current.as_mut().expect(HAS_ATTEMPT);
     if txn.is_ordered {
+        current.time_per_group = current.deadline.since(cx.now);
         // A group that only has names locks nothing. Asking it at once shortens the time for which the others do.
         let has_data = |group: &GroupId| txn.participants.has_data_in(*group, &txn.action, &cx.shared.map);
         current.unasked = txn.participants.groups().filter(has_data).collect();
@@ -38,6 +43,16 @@ pub(super) fn ask_first_groups(id: TxnId, txn: &mut Txn, proposals: &mut Vec<Com
 }
 
 impl ServingCoordinator {
+    /// Handles an attempt that waits in a group. The group ends that wait before the new deadline.
+    pub(super) fn on_queued(&mut self, id: TxnId, attempt: Attempt, group: GroupId, cx: &mut Context<'_>) {
+        self.defer(id, cx);
+        if let Some(current) = self.current_attempt(id, attempt)
+            && current.turn == Some(group)
+        {
+            current.deadline = cx.now + current.time_per_group;
+        }
+    }
+
     /// Continues an ordered attempt after the vote of a group. A no does not end it, unless it settles the verdict, so
     /// the reason of a rejection does not depend on the order of the groups.
     pub(super) fn ask_next_group(&mut self, id: TxnId, voter: GroupId, cx: &mut Context<'_>) {
@@ -54,6 +69,7 @@ impl ServingCoordinator {
         } else if current.turn == Some(voter) && !current.given_up {
             current.turn = current.unasked.pop();
             if let Some(group) = current.turn {
+                current.deadline = cx.now + current.time_per_group;
                 ask(id, txn, group, &mut self.proposals, cx);
             }
         }

@@ -254,7 +254,7 @@ impl ServingCoordinator {
         self.set_timer(id, Some(prepare_deadline));
     }
 
-    fn current_attempt(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
+    pub(super) fn current_attempt(&mut self, txn: TxnId, attempt: Attempt) -> Option<&mut AttemptState> {
         self.txns.get_mut(&txn)?.current_attempt(attempt)
     }
 
@@ -346,7 +346,11 @@ impl ServingCoordinator {
             AbortCause::Busy if !is_expiry => {
                 TransactionDone { waited_for: ended.waited_for(), ..TransferResult::Retry.into() }
             }
-            AbortCause::Busy | AbortCause::Retry => return self.schedule_retry(id, ended, cx),
+            AbortCause::Busy | AbortCause::Retry => {
+                // A retry that has joined the attempt begins as a new request would.
+                let is_ordered = !(is_over && is_dead_end);
+                return self.schedule_retry(id, ended, is_ordered, cx);
+            }
         };
         self.finish(id, &done, cx);
     }
@@ -373,7 +377,7 @@ impl ServingCoordinator {
     }
 
     // Handles the end of an attempt without an outcome: retry for clients that still wait.
-    fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, cx: &mut Context<'_>) {
+    fn schedule_retry(&mut self, id: TxnId, ended: &AttemptState, is_ordered: bool, cx: &mut Context<'_>) {
         self.answer_late(id, cx);
         let Some(txn) = self.txns.get_mut(&id) else { return };
         // No client waits for an expiry, so it is retried a limited number of times on its own account.
@@ -392,8 +396,9 @@ impl ServingCoordinator {
         }
         let pause = BACKOFF.0 << txn.tries.min(BACKOFF_DOUBLINGS);
         txn.tries += 1;
-        // A group may also be blocked whose vote has not arrived yet, so every retry is ordered.
-        let was_ordered = mem::replace(&mut txn.is_ordered, planted!(Bug::BlockedRetriedAtOnce => false, else true));
+        // A group may also be blocked whose vote has not arrived yet, so retries are ordered.
+        let is_ordered = planted!(Bug::BlockedRetriedAtOnce => false, else is_ordered);
+        let was_ordered = mem::replace(&mut txn.is_ordered, is_ordered);
         if ended.votes.contains(&Some(VoteKind::Blocked)) && !was_ordered {
             // An ordered attempt waits in the groups' queues, so a pause would only cost time.
             return self.begin(id, cx);
@@ -421,10 +426,18 @@ impl ServingCoordinator {
             cx.effects.timer(Timer::CoordinatorRetry);
             return self.begin(id, cx);
         };
-        if current.proposed.is_none() && !current.given_up {
-            cx.effects.timer(Timer::CoordinatorDeadline);
-            self.give_up(id, cx);
+        if current.proposed.is_some() || current.given_up {
+            return;
         }
+        cx.effects.timer(Timer::CoordinatorDeadline);
+        let deadline = current.deadline;
+        if deadline <= cx.now {
+            return self.give_up(id, cx);
+        }
+        // An ordered attempt has got more time than its requests.
+        self.answer_late(id, cx);
+        let requests = self.txns[&id].waiters.iter().map(|waiter| self.requests.deadline(*waiter));
+        self.set_timer(id, requests.chain([deadline]).min());
     }
 
     // Handles the end of preparing. If the `Begin` is not applied yet, it still may be, so the attempt is kept until
@@ -518,10 +531,12 @@ impl ServingRole for ServingCoordinator {
             }
             TxnOutput::Void { txn, attempt } => {
                 if let Some(over) = self.abandon_attempt(txn, attempt, cx) {
-                    self.schedule_retry(txn, &over, cx);
+                    self.schedule_retry(txn, &over, true, cx);
                 }
             }
-            TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => self.defer(txn, cx),
+            TxnOutput::Queued { txn, attempt } if attempt.home == cx.shared.me.group => {
+                self.on_queued(txn, attempt, attempt.home, cx);
+            }
             TxnOutput::Due(expire) => self.on_due(expire, cx),
             TxnOutput::BundleDecided(decided) => self.on_bundle_decided(decided, cx),
             TxnOutput::BundleVoid { ballot, number } => self.on_bundle_void(ballot, number, cx),

@@ -12,7 +12,7 @@ use drachma_protocol::message::step_batch::{STEPS_LIMIT, StepBatchReply};
 use drachma_protocol::message::txn::{Inquire, Vote, VoteKind};
 use drachma_protocol::model::{Operation, OperationReply, REPLIES_LIMIT, Reason, Reply};
 use drachma_protocol::planted::planted;
-use drachma_protocol::time::{Moment, Time};
+use drachma_protocol::time::{Moment, Span, Time};
 use smallvec::SmallVec;
 
 use super::large::reserve_reply_memory;
@@ -38,6 +38,8 @@ pub(super) struct AttemptState {
     pub(super) answers: Vec<OperationReply>,
     /// When preparing ends.
     pub(super) deadline: Time,
+    /// For an ordered attempt: the time that it had at its beginning, and gets again in each group.
+    pub(super) time_per_group: Span,
     /// Whether preparing has ended, so that further votes are not awaited.
     pub(super) given_up: bool,
     /// The proposed verdict. The actual decision comes from applied state only.
@@ -69,6 +71,7 @@ impl AttemptState {
             at: Moment::default(),
             answers: Vec::new(),
             deadline,
+            time_per_group: Span(0),
             given_up: false,
             proposed: None,
         }
@@ -189,8 +192,8 @@ impl ServingCoordinator {
         for key in &reply.resolved {
             self.decisions.on_acknowledged(*key, reply.group, &mut self.peers, cx.now);
         }
-        for (txn, _) in &reply.waiting {
-            self.defer(*txn, cx);
+        for (txn, attempt) in &reply.waiting {
+            self.on_queued(*txn, *attempt, reply.group, cx);
         }
     }
 

@@ -99,8 +99,9 @@
 //! attempt is blocked in a lower group, the second one asks the groups in ascending order (`coordinator/asking.rs`).
 //! Queues are in order of arrival, so without failures, moves and timeouts, two attempts suffice.
 //!
-//! While the groups involved have majorities, nothing stays reserved for longer than its deadline plus a failover.
-//! Without a majority it may have to.
+//! While the groups involved have majorities, nothing stays reserved for longer than its deadline plus a failover. An
+//! ordered attempt has that deadline for each group that it asks, and for each queue. Without a majority, data may have
+//! to stay reserved for longer.
 //!
 //! # Bundles
 //!

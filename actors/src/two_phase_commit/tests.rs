@@ -239,6 +239,7 @@ scripts! {
     an_id_with_an_outcome_is_replayed,
     a_retry_begins_after_the_abort_is_applied,
     a_blocked_attempt_is_repeated_in_group_order,
+    an_ordered_attempt_gets_its_time_again_in_each_group,
     a_new_leader_aborts_an_ordered_attempt_t3,
     expired_and_moved_are_no_answers,
     a_closed_home_has_aborted_what_is_still_in_doubt,
