@@ -141,7 +141,8 @@ fn a_key_in_a_frozen_shard_expires_at_the_target_of_the_move() {
     moving.round(&mut g1, &mut g2);
     let end = moving.commit(&mut g1, 1).expect("the copy is complete");
     g2.step(drachma_protocol::message::moves::MoveCommand::End(end));
-    assert_eq!([&g1, &g2].map(|group| group.ledger.view().next_due()), [None, Some(Date(2_000))]);
+    assert_eq!([&g1, &g2].map(|group| group.ledger.view().next_due().is_some()), [false, true]);
+    assert_eq!(g2.expiry_of(&key), Some(2_000));
     g2.tick(2_000);
     assert!(!g2.has_key(&key));
 }
