@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
+use drachma_protocol::message::changes::full_ownership_checksum;
 use drachma_protocol::message::client::{
     Call, QueryCall, QueryDone, RefusalReason, Response, TransactionDone, TransactionItem, VersionedReply,
 };
@@ -473,7 +474,7 @@ pub(crate) async fn list_keys(inner: &Inner, list: &KeyList, deadline: Option<In
             };
         let pages = join_all(groups.into_iter().map(read_page)).await.into_iter().collect();
         let error = match pages {
-            Ok(pages) => match KeyPage::merge(list, pages, &route.shards().layout) {
+            Ok(pages) => match KeyPage::merge(list, pages, full_ownership_checksum(&route.shards().layout)) {
                 Some(page) => return Ok(page),
                 // A shard is between two groups, or in a group that this client does not know yet.
                 None => GroupError::Moved(None),

@@ -1,5 +1,6 @@
 //! Tests lists of keys in any range.
 
+use drachma_protocol::message::changes::full_ownership_checksum;
 use drachma_protocol::model::{Key, KeyList, KeyPage, Operation, Reply, UserRole};
 
 use super::keys::{CrossGroupTxn, key_of, pair, put, transaction_of, value};
@@ -38,13 +39,17 @@ fn page(group: &LedgerFixture, list: &KeyList, by: &Grant) -> Result<KeyPage, Le
     }
 }
 
+fn all_shards(group: &LedgerFixture) -> u64 {
+    full_ownership_checksum(&group.ledger.shards.map().layout)
+}
+
 /// All keys with a prefix, from pages of two.
 fn listed(groups: &[LedgerFixture], prefix: &[u8], by: &Grant) -> Vec<Key> {
     let mut list = KeyList::with_prefix(prefix, 2).expect("a prefix");
     let mut keys = Vec::new();
     loop {
         let pages = groups.iter().filter_map(|group| page(group, &list, by).ok()).collect();
-        let merged = KeyPage::merge(&list, pages, &groups[0].ledger.shards.map().layout).expect("no shard moves");
+        let merged = KeyPage::merge(&list, pages, all_shards(&groups[0])).expect("no shard moves");
         keys.extend(merged.rows.into_iter().map(|(key, _)| key));
         let Some(next) = merged.next else { return keys };
         list.from = Some(next);
@@ -79,10 +84,10 @@ fn pages_from_before_and_after_a_move_do_not_merge() {
     let ask = |group: &LedgerFixture| page(group, &all, &Grant::UNRESTRICTED).unwrap();
     let before = [ask(&g1), ask(&g2)];
     move_shard(g1.ledger.shards.map().shard_of_key(&key_of(G1, 0)), &mut g1, &mut g2);
-    let layout = &g1.ledger.shards.map().layout;
-    assert_eq!(KeyPage::merge(&all, vec![before[0].clone(), ask(&g2)], layout), None);
-    assert_eq!(KeyPage::merge(&all, vec![ask(&g1), before[1].clone()], layout), None);
-    assert_eq!(KeyPage::merge(&all, vec![ask(&g1), ask(&g2)], layout).map(|page| page.rows.len()), Some(KEYS.len()));
+    let shards = all_shards(&g1);
+    assert_eq!(KeyPage::merge(&all, vec![before[0].clone(), ask(&g2)], shards), None);
+    assert_eq!(KeyPage::merge(&all, vec![ask(&g1), before[1].clone()], shards), None);
+    assert_eq!(KeyPage::merge(&all, vec![ask(&g1), ask(&g2)], shards).map(|page| page.rows.len()), Some(KEYS.len()));
 }
 
 #[test]

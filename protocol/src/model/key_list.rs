@@ -9,8 +9,6 @@ use super::key::{KEY_LIMIT, Key};
 use super::key_entry::KeyEntry;
 use super::operation::SCAN_LIMIT;
 use super::reply::ScanRows;
-use crate::message::changes::full_ownership_checksum;
-use crate::placement::layout::Layout;
 use crate::planted::planted;
 use crate::wire::codec::wire_struct;
 
@@ -76,10 +74,11 @@ wire_struct!(KeyPage { found, ownership_checksum });
 impl KeyPage {
     /// Merges the pages of a list: that of the owner if it is [within a part](KeyList::within_part), and otherwise
     /// those of all data groups. Returns `None` if they do not have each shard exactly once, because one was moving.
-    /// Ask again then, with a newer map.
-    pub fn merge(list: &KeyList, pages: Vec<KeyPage>, layout: &Layout) -> Option<ScanRows> {
+    /// Ask again then, with a newer map. `all_shards` is the [checksum of the
+    /// layout](crate::message::changes::full_ownership_checksum).
+    pub fn merge(list: &KeyList, pages: Vec<KeyPage>, all_shards: u64) -> Option<ScanRows> {
         let checksum = pages.iter().fold(0, |sum: u64, page| sum.wrapping_add(page.ownership_checksum));
-        let is_complete = planted!(Bug::ListMissesShard => true, else checksum == full_ownership_checksum(layout));
+        let is_complete = planted!(Bug::ListMissesShard => true, else checksum == all_shards);
         if list.within_part().is_none() && !is_complete {
             return None;
         }
@@ -98,7 +97,6 @@ impl KeyPage {
 mod tests {
     use super::*;
     use crate::model::Value;
-    use crate::placement::layout::HashLayout;
 
     fn key(bytes: &[u8]) -> Key {
         Key::new(bytes.to_vec()).unwrap()
@@ -124,15 +122,13 @@ mod tests {
 
     #[test]
     fn a_merged_page_ends_where_the_shortest_does_and_needs_every_shard_once() {
-        let layout = Layout::Hash(HashLayout { shards: 4, locality_bits: 0 });
         let page = |keys: &[u8], next: Option<u8>, ownership_checksum| {
             let rows = keys.iter().map(|byte| (key(&[*byte]), Value::default().into())).collect();
             KeyPage { found: ScanRows { rows, next: next.map(|byte| key(&[byte])) }, ownership_checksum }
         };
-        let rest = full_ownership_checksum(&layout).wrapping_sub(7);
         let merged = |limit, checksum| {
-            let pages = vec![page(b"ad", Some(b'e'), checksum), page(b"bf", None, rest)];
-            KeyPage::merge(&KeyList::with_prefix(b"", limit).unwrap(), pages, &layout)
+            let pages = vec![page(b"ad", Some(b'e'), checksum), page(b"bf", None, 3)];
+            KeyPage::merge(&KeyList::with_prefix(b"", limit).unwrap(), pages, 10)
         };
         assert_eq!(merged(9, 7), Some(page(b"abd", Some(b'e'), 0).found));
         assert_eq!(merged(2, 7), Some(page(b"ab", Some(b'd'), 0).found));

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::changes::full_ownership_checksum;
 use drachma_protocol::message::client::VersionedReply;
 use drachma_protocol::model::{KeyList, KeyPage, Operation, Reply};
 
@@ -87,7 +88,7 @@ impl Client {
         if pages.len() < groups {
             return Some(list);
         }
-        let found = KeyPage::merge(&list, pages, &self.map.layout);
+        let found = KeyPage::merge(&list, pages, full_ownership_checksum(&self.map.layout));
         let next = match &found {
             Some(page) => {
                 for (key, entry) in &page.rows {
