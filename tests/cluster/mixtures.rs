@@ -230,8 +230,12 @@ async fn read(client: &Client, shared: &Shared) {
     let gets: Vec<Operation> = shared.keys.iter().cloned().map(Operation::Get).collect();
     let replies = client.query(&gets, None).await.unwrap();
     assert_eq!(replies.len(), gets.len());
-    assert!(replies.iter().all(|reply| matches!(reply, Reply::Value(_))), "{replies:?}");
-    assert!(replies.iter().all(|reply| *reply == replies[0]), "a mixture: {replies:?}");
+    // A swap gives two keys a new revision, so only the values must agree.
+    let value = |reply: &Reply| match reply {
+        Reply::Value(entry) => entry.clone().map(|entry| entry.value),
+        other => panic!("{other:?}"),
+    };
+    assert!(replies.iter().all(|reply| value(reply) == value(&replies[0])), "a mixture: {replies:?}");
     shared.reads.fetch_add(1, Ordering::SeqCst);
 }
 

@@ -76,7 +76,7 @@ fn lines_and_options(cluster: &TestCluster, home: &ScratchDir) {
     assert_eq!((ends.len(), ends[6]), (7, "{\"line\":7,\"exit_status\":0}"), "{out}");
     let rows: Vec<&str> = out.lines().filter(|line| !is_end(line)).collect();
     assert!(rows[0].contains("\"outcome\":\"committed\""), "{out}");
-    assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
+    assert!(rows[1].starts_with(r#"{"key":"s/1","value":"a b","revision":""#) && rows[2] == "a b", "{out}");
     assert!(rows[3].contains("committed") && rows[4].contains("roles"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
     let (out, _) = expect_exit(&run_with_input(cluster, home, &[], b"help\nhelp transfer\n"), 0);
