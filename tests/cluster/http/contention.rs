@@ -32,6 +32,9 @@ fn a_queue_is_visible_and_its_payments_commit_when_it_ends() {
     api.open(&[(&payer, "10.00"), (&neighbour, "0.00"), (&stranger, "0.00")]);
     let send = |name: &str, body: String| api.with("Idempotency-Key", name).send("POST", "/v1/transactions", body);
 
+    // Otherwise a vote on one of the transactions above would pass for that on the blocker.
+    wait_until("nothing is in doubt", || cluster.in_doubt(NodeId(1), GroupId(1)).is_some_and(|page| page.total == 0));
+
     // All of the payer's money is in doubt: g3 does not vote, and then the home is gone before it gives up.
     cluster.local.pause(NodeId(3)).unwrap();
     let blocker = name_in(2, "blocker");
