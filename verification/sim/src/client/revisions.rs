@@ -1,7 +1,7 @@
 //! Keys with lifetimes, conditions on revisions, and locks.
 //!
 //! A client remembers the last revision that it has seen of each key, which is often stale by the time of its next
-//! operation. A holder likewise goes on using a lock until it learns that it has lost it, so many payments come from
+//! operation. A holder also keeps using a lock until it learns that it has lost it, so many payments come from
 //! deposed holders.
 
 use std::collections::BTreeMap;
