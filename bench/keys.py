@@ -5,32 +5,36 @@
     bench/keys.py target/release/drachma --parts watch expiry
 
 etcd      puts of 100 bytes and linearizable gets, against the HTTP gateway of three etcd members. Needs wrk and etcd
+failover  the pause in puts after the leader is killed, and after it freezes, beside etcd's. Needs etcd
 entries   the log entries of a put on three groups, beside those of a transaction that needs a two-phase commit
 watch     the time from a put to its watcher, and from a key's expiry date to its deletion at the watcher
 expiry    the slowest payment before and while many keys expire at once
 renewals  the size of the history before and after many renewals of locks, and after ordinary puts
 
 Each part has new clusters. Both systems take plain HTTP on loopback, and use TLS between their nodes. Only Drachma
-checks a token. A failed request ends the run, except under wrk, where it does not count.
+checks a token. Both have their default timers. A failed request ends the run, except under wrk and in a failover.
 """
 
 import argparse
 import asyncio
 import base64
 import json
+import os
 import random
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import repeat, takewhile
 from pathlib import Path
 from statistics import median
 
@@ -44,6 +48,8 @@ LOCKS = 256
 # Nodes refresh their metrics about once a second.
 METRICS_DELAY_SECONDS = 2
 START_SECONDS = 30
+# The interval between the puts of a failover, and so the resolution of its pause.
+PROBE_SECONDS = 0.01
 # Sends the requests of a file in rotation, and prints the successful responses per second.
 WRK_SCRIPT = r"""
 local requests, position = {}, 0
@@ -69,6 +75,7 @@ class Servers:
     ports: list[int]
     # The header lines of every request.
     headers: str = ""
+    pids: list[int] = field(default_factory=list)
 
     def request(self, method: str, path: str, body: str | dict = "", headers: str = "") -> bytes:
         """Encodes a request, whose body is ASCII."""
@@ -124,10 +131,11 @@ def idempotency_key() -> str:
 # Clusters
 
 
-def drachma(folder: Path, *words: str) -> None:
+def drachma(folder: Path, *words: str) -> str:
     done = subprocess.run([options.drachma, *words], cwd=folder, capture_output=True, text=True, check=False)
     if done.returncode:
         raise RuntimeError(f"drachma {' '.join(words)}: {done.stdout}{done.stderr}")
+    return done.stdout
 
 
 def metrics_port() -> int:
@@ -152,7 +160,8 @@ async def drachma_cluster(groups: int = 1) -> AsyncIterator[Servers]:
     try:
         token = (folder / "data/tls/owner.token").read_text().strip()
         ports = [options.port - 1 - index for index in range(NODES)]
-        yield Servers(ports, f"Authorization: Bearer {token}\r\nPrefer: wait=30\r\n")
+        pids = [int((folder / f"data/{node}.pid").read_text().split()[0]) for node in nodes]
+        yield Servers(ports, f"Authorization: Bearer {token}\r\nPrefer: wait=30\r\n", pids)
     finally:
         drachma(folder, "down")
         shutil.rmtree(folder)
@@ -174,6 +183,7 @@ async def etcd_cluster() -> AsyncIterator[Servers]:
             )
             member = await asyncio.create_subprocess_exec(options.etcd, *words.split(), cwd=folder, stderr=log)
             stack.push_async_callback(kill, member)
+            servers.pids.append(member.pid)
         deadline = time.monotonic() + START_SECONDS
         for turn in range(NODES):
             while not await is_healthy(servers, turn):
@@ -241,6 +251,40 @@ def etcd_requests(servers: Servers, key: str) -> dict[str, bytes]:
     }
 
 
+async def drachma_leader(_: Servers) -> int:
+    leader = json.loads(drachma(WORK / "drachma", "leader", "--output", "json"))["leader"]
+    return int(leader.removeprefix("n")) - 1
+
+
+async def etcd_leader(servers: Servers) -> int:
+    for turn in range(NODES):
+        with closing(await servers.connect(turn)) as connection:
+            status = await connection.call("POST", "/v3/maintenance/status", {})
+        if status.get("leader") == status["header"]["member_id"]:
+            return turn
+    raise RuntimeError("etcd has no leader")
+
+
+@dataclass
+class System:
+    name: str
+    cluster: Callable[[], AbstractAsyncContextManager[Servers]]
+    requests: Callable[[Servers, str], dict[str, bytes]]
+    # Returns the leader's position among the servers.
+    find_leader: Callable[[Servers], Awaitable[int]]
+
+
+def take_turns() -> Iterator[System]:
+    """Each system once in each round, in alternating order."""
+    systems = [
+        System("Drachma", drachma_cluster, drachma_requests, drachma_leader),
+        System("etcd", etcd_cluster, etcd_requests, etcd_leader),
+    ]
+    for _ in range(options.rounds):
+        yield from systems
+        systems.reverse()
+
+
 def run_wrk(servers: Servers, requests: list[bytes]) -> float:
     """Returns the successful responses per second. The connections are spread over the nodes."""
     script = WORK / "requests.lua"
@@ -262,17 +306,14 @@ def run_wrk(servers: Servers, requests: list[bytes]) -> float:
 
 
 async def compare_with_etcd() -> None:
-    systems = [("Drachma", drachma_cluster, drachma_requests), ("etcd", etcd_cluster, etcd_requests)]
     rates = {"puts": defaultdict(list), "gets": defaultdict(list)}
-    for _ in range(options.rounds):
-        for system, cluster, requests_for in systems:
-            async with cluster() as servers:
-                requests = [requests_for(servers, f"key-{index}") for index in range(options.keys)]
-                # Every get finds its key.
-                await servers.for_each((each["puts"] for each in requests), CONNECTIONS, Connection.exchange)
-                for kind in rates:
-                    rates[kind][system].append(run_wrk(servers, [each[kind] for each in requests]))
-        systems.reverse()
+    for system in take_turns():
+        async with system.cluster() as servers:
+            requests = [system.requests(servers, f"key-{index}") for index in range(options.keys)]
+            # Every get finds its key.
+            await servers.for_each((each["puts"] for each in requests), CONNECTIONS, Connection.exchange)
+            for kind in rates:
+                rates[kind][system.name].append(run_wrk(servers, [each[kind] for each in requests]))
 
     for kind, what in [("puts", "puts of 100 bytes"), ("gets", "linearizable gets")]:
         ours, theirs = rates[kind]["Drachma"], rates[kind]["etcd"]
@@ -280,6 +321,53 @@ async def compare_with_etcd() -> None:
         ratios = [a / b for a, b in zip(ours, theirs, strict=True)]
         row(f"{what} per second: Drachma; etcd {etcd_version()}", f"{median(ours):,.0f}; {median(theirs):,.0f}")
         row("  ratio (lowest and highest round)", f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+
+
+async def compare_failovers() -> None:
+    for fault, what in [(signal.SIGKILL, "is killed"), (signal.SIGSTOP, "freezes")]:
+        pauses = defaultdict(list)
+        for system in take_turns():
+            pauses[system.name].append(await time_failover(system, fault))
+        for name, times in pauses.items():
+            figure = f"{milliseconds(median(times))}; {milliseconds(max(times))}"
+            row(f"pause after the leader {what}, {name}: median; longest", figure)
+
+
+async def time_failover(system: System, fault: signal.Signals) -> float:
+    """From the fault until another node acknowledges a put that was sent after it.
+
+    Each put has its own connection, so that one that was forwarded to the old leader does not delay the next.
+    """
+    succeeded = asyncio.Event()
+
+    async def try_put(turn: int) -> None:
+        with suppress(OSError, EOFError, RuntimeError), closing(await servers.connect(turn)) as connection:
+            await connection.exchange(put)
+            succeeded.set()
+
+    async with system.cluster() as servers:
+        put = system.requests(servers, "key")["puts"]
+        # A leader is replaced under traffic, and after the nodes have measured their links.
+        settled_at = time.monotonic() + options.seconds
+        await servers.for_each(
+            takewhile(lambda _: time.monotonic() < settled_at, repeat(put)), NODES, Connection.exchange
+        )
+        leader = await system.find_leader(servers)
+        os.kill(servers.pids[leader], fault)
+        began = time.monotonic()
+        puts = []
+        while not succeeded.is_set() and time.monotonic() - began < START_SECONDS:
+            puts.append(asyncio.create_task(try_put(leader + 1 + len(puts) % (NODES - 1))))
+            with suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(succeeded.wait(), PROBE_SECONDS)
+        pause = time.monotonic() - began
+        for task in puts:
+            task.cancel()
+        if fault == signal.SIGSTOP:
+            os.kill(servers.pids[leader], signal.SIGKILL)
+    if not succeeded.is_set():
+        raise RuntimeError(f"{system.name} has not accepted a put within {START_SECONDS} s of the fault")
+    return pause
 
 
 async def count_entries() -> None:
@@ -451,6 +539,7 @@ async def measure_history() -> None:
 
 PARTS = {
     "etcd": compare_with_etcd,
+    "failover": compare_failovers,
     "entries": count_entries,
     "watch": time_watches,
     "expiry": time_mass_expiry,
@@ -476,7 +565,7 @@ def parse_options() -> argparse.Namespace:
     add("drachma", type=program, help="the program to measure")
     add("--parts", nargs="+", choices=PARTS, default=list(PARTS), metavar="PART", help="what to measure (everything)")
     add("--etcd", type=program, default=shutil.which("etcd"), help="the program to compare it with (etcd)")
-    add("--rounds", type=count, default=5, help="turns of each system under wrk (%(default)s)")
+    add("--rounds", type=count, default=5, help="turns of each system (%(default)s)")
     add("--seconds", type=count, default=4, help="length of a run of wrk, and of a period of payments (%(default)s)")
     add("--keys", type=count, default=5_000, help="keys that wrk puts and gets (%(default)s)")
     add("--samples", type=count, default=100, help="requests for each figure of entries and watch (%(default)s)")
@@ -484,8 +573,10 @@ def parse_options() -> argparse.Namespace:
     add("--renewals", type=count, default=1_000_000, help=f"renewals of {LOCKS} locks together (%(default)s)")
     add("--port", type=count, default=18201, help="all ports are near this one (%(default)s)")
     parsed = parser.parse_args()
-    if "etcd" in parsed.parts and not (parsed.etcd and shutil.which("wrk")):
-        parser.error("the part `etcd` needs wrk and etcd; install them and pass --etcd, or choose other --parts")
+    if {"etcd", "failover"} & set(parsed.parts) and not parsed.etcd:
+        parser.error("the parts `etcd` and `failover` need etcd; pass --etcd, or choose other --parts")
+    if "etcd" in parsed.parts and not shutil.which("wrk"):
+        parser.error("the part `etcd` needs wrk; install it, or choose other --parts")
     return parsed
 
 
