@@ -6,7 +6,8 @@
 //!   rights, may have committed.
 //! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. A missing
 //!   account may still be created in any ledger, so its ids are open only to users of all ledgers, and to a user who
-//!   is creating it. The ids of transactions that begin with a key belong to all users with keys in that shard.
+//!   is creating it. The ids of transactions that begin with a key belong to all users with keys in that shard,
+//!   except for [personal ids](Grant::personal_id), which are derived from texts that others could guess.
 //! - **A name belongs to the writers who may use it**, whatever their ledgers. A name's id is denied to every write
 //!   that does not carry the name, even without authentication. Otherwise a raw call could cancel the name or use it
 //!   up.
@@ -294,6 +295,7 @@ impl<'a> AccessCheck<'a> {
 
     /// Checks the accounts whose ids a transaction uses.
     fn owners(self, txn: TxnId, transaction: &Transaction) -> Result<(), AccessError> {
+        self.personal_id(Write, txn)?;
         let owner = transaction.name().map_or_else(|| transaction.writes().then_some(txn.first), raw_home);
         let mut owners: Vec<_> = owner.into_iter().collect();
         let mut created = Vec::new();
@@ -349,6 +351,7 @@ impl<'a> AccessCheck<'a> {
     pub(crate) fn id(self, permission: Permission, txn: TxnId, name: Option<&TxnName>) -> Result<(), AccessError> {
         let Some(name) = name else {
             require(permission == Read || !txn.id.is_protected())?;
+            self.personal_id(permission, txn)?;
             return self.ids(permission, txn.first);
         };
         require(name.txn(self.state.shards.map()) == txn)?;
@@ -357,6 +360,11 @@ impl<'a> AccessCheck<'a> {
             Some(home) if permission != Read => self.ids(permission, home),
             _ => Ok(()),
         }
+    }
+
+    /// Checks that the id of a transaction that begins with a key is not another user's.
+    fn personal_id(self, permission: Permission, txn: TxnId) -> Result<(), AccessError> {
+        require(!(self.grant.is_excluded_from(permission, txn.id) && self.state.shards.is_reserved(txn.first)))
     }
 
     /// Checks the use of the ids under an account.
@@ -378,7 +386,7 @@ impl<'a> AccessCheck<'a> {
         match record.transfer {
             // A transfer must not reveal the outcome of a name that the user may not use.
             Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Read, transfer.ledger),
-            _ => self.ids(Read, record.txn.first).is_ok(),
+            _ => self.id(Read, record.txn, None).is_ok(),
         }
     }
 

@@ -71,6 +71,26 @@ fn flooded(good: &Key, flood: &Operation) -> LedgerFixture {
 }
 
 #[test]
+fn a_tenant_in_the_same_shard_cannot_use_up_or_look_up_a_personal_id() {
+    let [ours, theirs] = ["good", "evil"].map(|name| key(name, 0, "a"));
+    let good = tenant("good", &ours);
+    let evil = tenant("evil", &theirs);
+    let id = good.personal_id(b"order-1").0;
+    let write = transaction_of(id, &[put(&ours, "paid")]);
+    let txn = write.txn(&map());
+    let mut fixture = LedgerFixture::new(G1);
+
+    assert_eq!(send(&mut fixture, &evil, &transaction_of(id, &[put(&theirs, "x")])).result, TransferResult::Denied);
+    fixture.run_one(sent_by(&evil, Command::Cancel(Cancel { txn, by: evil.clone(), name: None })));
+    assert_eq!(send(&mut fixture, &good, &write).result, COMMITTED);
+    let sees = |by| fixture.ledger.outcome_for(txn, None, by).is_ok();
+    assert_eq!([&good, &evil, &Grant::UNRESTRICTED].map(sees), [true, false, true]);
+
+    let own = transaction_of(evil.personal_id(b"order-1").0, &[put(&theirs, "x")]);
+    assert_eq!(send(&mut fixture, &evil, &own).result, COMMITTED);
+}
+
+#[test]
 fn a_flood_of_key_changes_drops_only_those_of_its_user() {
     let good = key("good", 0, "a");
     let evil = key("evil", 0, "a");

@@ -7,10 +7,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
+
 use super::key::Key;
 use super::name::TxnName;
 use super::permission::{Permission, Permissions, Roles, UserRole};
-use crate::ids::AccountId;
+use crate::ids::{AccountId, TransferId};
 use crate::planted::planted;
 use crate::share::Pool;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
@@ -21,6 +23,9 @@ pub const NAME_LIMIT: usize = 63;
 /// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log
 /// carries them.
 pub const BOUNDS_LIMIT: usize = 64;
+
+/// The first bytes of a [personal id](Grant::personal_id).
+const PERSONAL_MARK: [u8; 4] = *b"user";
 
 /// The `max_amount` of a new user, in smallest units. An account's totals then overflow only after 2^40 transfers,
 /// whose history would fill tens of terabytes; and a ledger with 18 decimals can still move 300 million at once.
@@ -329,6 +334,28 @@ impl Grant {
         let parts = self.parts_for(permission);
         let is = |part: &String| Key::new(format!("{part}/")).is_some_and(|key| is(&key));
         self.has(permission) && parts.is_none_or(|parts| parts.iter().any(is))
+    }
+
+    /// An id for a transaction on keys that other tenants cannot use up, cancel or look up, even if they guess `content`.
+    ///
+    /// It has the bytes `user`, two bytes of the SHA-256 of the user's name, and ten of that of the name, a zero and
+    /// `content`. That must never change, or a retry after an upgrade would write again.
+    pub fn personal_id(&self, content: &[u8]) -> TransferId {
+        let user = self.user().map_or("", UserName::as_str);
+        let hash = Sha256::new().chain_update(user).chain_update([0]).chain_update(content).finalize();
+        let mut id = [0; 16];
+        id[..4].copy_from_slice(&PERSONAL_MARK);
+        id[4..6].copy_from_slice(&Sha256::digest(user)[..2]);
+        id[6..].copy_from_slice(&hash[..10]);
+        TransferId(u128::from_be_bytes(id))
+    }
+
+    /// Whether an id is closed to this user as [another's](Grant::personal_id). None is, to a user of all keys.
+    pub fn is_excluded_from(&self, permission: Permission, id: TransferId) -> bool {
+        let bytes = id.0.to_be_bytes();
+        bytes.starts_with(&PERSONAL_MARK)
+            && self.parts_for(permission).is_some()
+            && bytes[..6] != self.personal_id(&[]).0.to_be_bytes()[..6]
     }
 
     /// The user's roles, without those that another one includes.

@@ -66,7 +66,7 @@ kinds! {
     COUNTER_OVERFLOW 409 "overflow" "Overflow"
         "An `add` would take a counter beyond 64 bits. No key has changed.";
     VALUES_TOO_LARGE 409 "too_large" "Too large"
-        "An `append` would take a value beyond 256 KiB, or the values to read and swap exceed 2 MiB. No key has changed.";
+        "An `append` would take a value beyond 256 KiB, or the values to read, swap and append to exceed 2 MiB. No key has changed.";
     KEY_BYTES_LIMIT 409 "key_bytes_limit" "Too many keys"
         "A group has reached `[limits] key_bytes`, or the user its share. No key has changed. Delete keys, or ask an operator to raise the limit.";
     KEY_REJECTED 409 "rejected" "Rejected"

@@ -6,23 +6,23 @@ pub(crate) mod list;
 mod preconditions;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{ALLOW, ETAG};
+use axum::http::header::{ALLOW, CONTENT_RANGE, ETAG};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use drachma_client::books::Error;
 use drachma_client::{
-    Condition, Key, KeyCondition, Operation, Put, Reason, Reply, Status, Transaction, TransactionAnswer, TransferId,
-    new_id,
+    Client, Condition, Key, KeyCondition, Operation, Put, Reason, Reply, Status, Transaction, TransactionAnswer,
+    TransferId, new_id,
 };
 use drachma_formats::bytes::{from_hex, key_of, value_of};
 use drachma_formats::date;
-use drachma_protocol::model::{Subject, VALUE_LIMIT};
+use drachma_protocol::model::{Grant, RejectionCause, Subject, VALUE_LIMIT};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
 use super::accounts::VALUES_MEMORY;
 use super::{KEY, REPLAYED};
@@ -77,7 +77,7 @@ pub(crate) async fn serve(request: Request, shared: Arc<ServiceState>) -> Respon
 }
 
 fn invalid_key(cause: impl AsRef<str>) -> Problem {
-    kinds::INVALID_REQUEST.because(cause).in_parameter("key")
+    Problem::invalid("key", cause)
 }
 
 fn key_in(uri: &Uri, hex: Option<Flag>) -> Result<Key, Problem> {
@@ -158,6 +158,9 @@ async fn put_key(mut call: Call, uri: &Uri, pairs: Vec<(String, String)>) -> Han
     let key = writable_key_in(uri, hex)?;
     let preconditions = Preconditions::parse(call.headers())?;
     let conditions = Vec::from_iter(preconditions.condition(&key)?);
+    if call.headers().contains_key(CONTENT_RANGE) {
+        return Err(Problem::invalid("Content-Range", "a put replaces the whole value; a transaction can append"));
+    }
     let value = value_of(call.take_bytes()?).map_err(|cause| kinds::TOO_LARGE.because(cause))?;
     let put = Operation::Put(Put { key, value, ttl: ttl.map(|ttl| ttl.0) });
     let executed = execute(&call, conditions, vec![put]).await?;
@@ -187,7 +190,7 @@ async fn delete_key(call: Call, uri: &Uri, pairs: Vec<(String, String)>) -> Hand
     let condition = match preconditions.condition(&key)? {
         Some(Condition::Is(_)) => {
             let cause = "a missing key cannot be deleted; did you mean If-Match?";
-            return Err(kinds::INVALID_REQUEST.because(cause).in_parameter("If-None-Match"));
+            return Err(Problem::invalid("If-None-Match", cause));
         }
         Some(condition) => condition,
         // The outcome then says whether the key existed. Unlike a read, it is stored for retries.
@@ -220,7 +223,7 @@ pub(crate) async fn transact_keys(CallWith(call, Nothing {}): CallWith<Nothing>)
 async fn transact(mut call: Call) -> HandlerResult {
     // Ignoring them would make a conditional write unconditional.
     if let Some(header) = Preconditions::parse(call.headers())?.header() {
-        return Err(kinds::INVALID_REQUEST.because("a transaction has `conditions` instead").in_parameter(header));
+        return Err(Problem::invalid(header, "a transaction has `conditions` instead"));
     }
     let ParsedTransaction { conditions, operations, wants_hex } = call.body::<KeyTransaction>()?.parse()?;
     let swaps = operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
@@ -243,6 +246,8 @@ struct Executed {
     answer: TransactionAnswer,
     /// Whether its id comes from an `Idempotency-Key`, so that a retry gets the same outcome.
     is_idempotent: bool,
+    /// The index of the condition that has failed, if that is known.
+    failed_condition: Option<usize>,
 }
 
 async fn execute(call: &Call, conditions: Vec<Condition>, operations: Vec<Operation>) -> Result<Executed, Problem> {
@@ -257,32 +262,47 @@ async fn execute(call: &Call, conditions: Vec<Condition>, operations: Vec<Operat
     match &name {
         Some(name) => {
             let grant = call.grant().await?;
-            transaction.id = id_of(grant.user().map_or("", |user| user.as_str()), name.as_str(), &transaction);
+            transaction.id = id_of(&grant, name.as_str(), &transaction);
         }
         None if transaction.operations.iter().any(is_cumulative) => {
             return Err(kinds::KEY_IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key"));
         }
         None => transaction.is_unrecorded = transaction.may_be_unrecorded(),
     }
-    let answer = call.books().await?.client().transact(&transaction, Some(call.time_left())).await;
-    Ok(Executed { transaction, answer, is_idempotent: name.is_some() })
+    let books = call.books().await?;
+    let answer = books.client().transact(&transaction, Some(call.time_left())).await;
+    let failed_condition = match answer.status {
+        // The rejection is final, so the request must not time out for the sake of this detail.
+        Status::Rejected(Reason::Condition) => {
+            failed_condition(books.client(), &transaction, call.time_left() / 2).await
+        }
+        _ => None,
+    };
+    Ok(Executed { transaction, answer, is_idempotent: name.is_some(), failed_condition })
+}
+
+/// Which condition a transaction was rejected for. If it has several, only its stored outcome says so.
+async fn failed_condition(client: &Client, transaction: &Transaction, timeout: Duration) -> Option<usize> {
+    if transaction.conditions.len() == 1 {
+        return Some(0);
+    }
+    let txn = transaction.txn(&client.map().map);
+    let record = client.outcomes(&[txn], Some(timeout)).await.ok()?.pop()??;
+    let RejectionCause::Condition(index) = record.blame? else { return None };
+    Some(index as usize).filter(|index| *index < transaction.conditions.len())
 }
 
 /// The id for a user's `Idempotency-Key`. It must never change, or a retry after an upgrade would write again.
 ///
 /// An id is only unique in the shard of its first key. So that key is hashed, too: otherwise it would depend on the
 /// placement whether requests for two keys conflict.
-fn id_of(user: &str, name: &str, transaction: &Transaction) -> TransferId {
-    let mut hash = Sha256::new();
-    // Neither of these texts can contain a zero.
-    for text in [user, name] {
-        hash.update(text);
-        hash.update([0]);
-    }
-    if let Some(Subject::Key(first)) = transaction.subjects().next() {
-        hash.update(first.as_bytes());
-    }
-    TransferId(u128::from_be_bytes(*hash.finalize().first_chunk().expect("a hash has 32 bytes")))
+fn id_of(user: &Grant, name: &str, transaction: &Transaction) -> TransferId {
+    let first_key = match transaction.subjects().next() {
+        Some(Subject::Key(key)) => key.as_bytes(),
+        _ => &[],
+    };
+    // A name cannot contain a zero.
+    user.personal_id(&[name.as_bytes(), &[0], first_key].concat())
 }
 
 impl Executed {
@@ -292,15 +312,15 @@ impl Executed {
 
     /// Why it has not committed. `header` is the source of its condition, if that is not the body.
     fn problem(&self, header: Option<&str>) -> Problem {
-        let problem = match (self.answer.status, &self.transaction.conditions[..]) {
-            (Status::Rejected(Reason::Condition), [only]) => {
-                let problem = kinds::PRECONDITION_FAILED.because(why_failed(only));
+        let problem = match (self.answer.status, self.failed_condition) {
+            (Status::Rejected(Reason::Condition), Some(index)) => {
+                let problem = kinds::PRECONDITION_FAILED.because(why_failed(&self.transaction.conditions[index]));
                 match header {
                     Some(header) => problem.in_parameter(header),
-                    None => problem.at("/conditions/0"),
+                    None => problem.at(&format!("/conditions/{index}")),
                 }
             }
-            (Status::Rejected(Reason::Condition), _) => {
+            (Status::Rejected(Reason::Condition), None) => {
                 kinds::PRECONDITION_FAILED.because("a condition does not hold").at("/conditions")
             }
             (status @ Status::Rejected(_), _) => failure(status),
@@ -347,15 +367,18 @@ fn failure(status: Status) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::model::UserRole;
+
     use super::*;
 
     #[test]
     fn the_id_of_an_idempotency_key_never_changes() {
         let deletion = vec![Operation::Delete(Key::new("a/b").unwrap())];
-        // printf 'shop\0order-1\0a/b' | sha256sum
+        let shop = Grant::new("shop".parse().unwrap(), &[UserRole::Poster], None, None).unwrap();
+        // `user`, two bytes of `printf shop | sha256sum`, and ten of `printf 'shop\0order-1\0a/b' | sha256sum`.
         assert_eq!(
-            id_of("shop", "order-1", &Transaction::new(new_id(), Vec::new(), deletion)).0,
-            0xf90967b4_922bd1f8_22e4101e_9a3f24ed
+            id_of(&shop, "order-1", &Transaction::new(new_id(), Vec::new(), deletion)).0,
+            0x75736572_8d90f909_67b4922b_d1f822e4
         );
     }
 }
