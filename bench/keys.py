@@ -397,7 +397,7 @@ async def time_watches() -> None:
     for groups, shape in [(1, "one group"), (3, "three groups")]:
         async with drachma_cluster(groups) as servers:
             with closing(await servers.connect(0)) as writer, closing(await servers.connect(1)) as connection:
-                watcher = Watcher(connection, (await connection.call("GET", "/v1/keys?prefix="))["watch"])
+                watcher = Watcher(connection, (await connection.call("GET", "/v1/keys?watchable=true"))["watch"])
                 puts = [await time_put(writer, watcher, f"put-{index}") for index in range(options.samples)]
                 expiries = [await time_expiry(writer, watcher, f"ttl-{index}") for index in range(options.samples)]
         for what, times in [("from a put", puts), ("from an expiry date", expiries)]:

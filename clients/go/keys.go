@@ -156,11 +156,13 @@ func (k Keys) List(ctx context.Context, prefix string) iter.Seq2[KeyEntry, error
 	}
 }
 
-// pages yields the pages of a list. With needsWatch, a first page without that cursor counts as no response.
+// pages yields the pages of a list. With needsWatch, the first one has the cursor of a watch.
 func (k Keys) pages(ctx context.Context, prefix string, needsWatch bool) iter.Seq2[*keyRows, error] {
 	return func(yield func(*keyRows, error) bool) {
 		r := aboutPrefix(prefix, "limit", "1000")
-		r.needsWatch = needsWatch
+		if r.needsWatch = needsWatch; needsWatch {
+			r.query = with(r.query, "watchable", "true")
+		}
 		for {
 			page, err := fetch[keyRows](ctx, k.client, r)
 			if !yield(page, err) || err != nil || page.next == "" {
@@ -280,7 +282,7 @@ func (p *keyRows) decode(r request, _ http.Header, body []byte) error {
 	var page KeyPage
 	err := json.Unmarshal(body, &page)
 	if err == nil && r.needsWatch && page.Watch == "" {
-		return errors.New("the list has no cursor for a watch, because a group does not answer")
+		return errors.New("a page without the cursor of a watch")
 	}
 	p.next, p.watch = page.Next, page.Watch
 	for _, it := range page.Data {

@@ -146,10 +146,10 @@ export class KeyRequests {
     return (await this.send<api.KeyDeleteResult>(request, options)).deleted;
   }
 
-  /** The pages of a list. With `needsWatch`, a first page without that cursor counts as no response. */
+  /** The pages of a list. With `needsWatch`, the first one has the cursor of a watch. */
   async *pages(prefix: Data, needsWatch: boolean, options?: CallOptions): AsyncGenerator<api.KeyPage, void, undefined> {
     const first = `/keys?prefix=${bytesOf("prefix", prefix).toHex()}&hex=true&limit=1000`;
-    let request: Request = { method: "GET", path: first, needsWatch };
+    let request: Request = { method: "GET", path: needsWatch ? `${first}&watchable=true` : first, needsWatch };
     for (;;) {
       const page = await this.send<api.KeyPage>(request, options);
       yield page;

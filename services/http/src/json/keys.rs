@@ -62,8 +62,8 @@ impl KeyTransaction {
         let conditions = convert_items("conditions", self.conditions, KeyCheck::condition)?;
         let mut operations = convert_items("writes", self.writes, KeyWrite::operation)?;
         let wants_hex = self.reads.iter().map(|read| read.hex == Some(true)).collect();
-        operations
-            .extend(convert_items("reads", self.reads, |read| parse_key(read.key, read.hex).map(Operation::Get))?);
+        let reads = convert_items("reads", self.reads, |read| parse_key(read.key, read.hex).map(Operation::Get))?;
+        operations.extend(reads);
         if conditions.is_empty() && operations.is_empty() {
             return Err(kinds::INVALID_REQUEST.because("a transaction needs `conditions`, `writes` or `reads`").at(""));
         }
@@ -220,7 +220,6 @@ pub(super) struct KeyRead {
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct KeyValue {
-    /// The key.
     pub(super) key: String,
     /// Missing if the key does not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -283,8 +282,8 @@ pub(crate) struct KeyPage {
     /// The `cursor` of the next page; null after the last one, and in a watch.
     #[cfg_attr(test, schema(required))]
     pub(crate) next: Option<String>,
-    /// The `watch` that returns all later changes. A watch has it, and so does the first page of a list, unless its
-    /// prefix has a `/` and another group does not respond.
+    /// The `watch` that returns all later changes. A watch has it, and so does the first page of a list with
+    /// `watchable=true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) watch: Option<String>,
 }

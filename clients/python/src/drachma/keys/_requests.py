@@ -140,8 +140,10 @@ async def read(transport: Transport, key: Data, timeout: Timeout) -> Entry | Non
 
 
 async def pages(transport: Transport, prefix: Data, timeout: Timeout, needs_watch: bool = False) -> AsyncIterator[Page]:
-    """The pages of a list. With `needs_watch`, a first page without that cursor counts as no response."""
+    """The pages of a list. With `needs_watch`, the first one has the cursor of a watch."""
     query: dict[str, object] = {"prefix": parts.as_hex(prefix, "prefix"), "hex": "true", "limit": 1000}
+    if needs_watch:
+        query["watchable"] = "true"
     while True:
         parse = partial(_page, needs_watch and "cursor" not in query)
         page = await transport.send(Request("GET", "/keys", parse, query), timeout)
@@ -159,7 +161,7 @@ def changes(prefix: Data, cursor: str, waits: bool = True) -> Request[Page]:
 
 def _page(needs_watch: bool, body: api.KeyPage, _: bool) -> Page:
     if needs_watch and "watch" not in body:
-        raise ValueError("the list has no cursor for a watch, because a group does not answer")
+        raise ValueError("a page without the cursor `watch`")
     rows = [Row(Change(_decoded(it, it["key"]), _entry(it)), int(it["revision"])) for it in body["data"]]
     return Page(rows, body["next"], body.get("watch"))
 

@@ -1,7 +1,5 @@
 //! Lists of keys, and watches for their changes.
 
-use std::time::Duration;
-
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -17,8 +15,6 @@ use crate::json::keys::{KeyPage, KeyValue, RESERVED, parse_bytes};
 use crate::json::text::{Flag, Limit};
 use crate::problem::{Problem, kinds};
 
-/// How long a list that needs one group waits for the others, to get a watch cursor.
-const OTHER_GROUPS_WAIT: Duration = Duration::from_secs(1);
 /// An estimate of a change's memory, which sizes the stream's windows.
 const BYTES_PER_CHANGE: usize = 512;
 
@@ -31,6 +27,8 @@ pub(crate) struct ListKeysParams {
     limit: Option<Limit>,
     /// `next` of the previous page. It contains the prefix, which need not be repeated, and never expires.
     cursor: Option<String>,
+    /// Whether the first page has the cursor `watch`. That needs every group.
+    watchable: Option<Flag>,
     /// Returns changes instead of keys: those after the `watch` of a list or of the previous response, or after `now`.
     /// It does not contain the prefix.
     watch: Option<String>,
@@ -53,31 +51,30 @@ pub(crate) struct ListKeysParams {
     ),
 ))]
 pub(crate) async fn list_keys(CallWith(mut call, params): CallWith<ListKeysParams>) -> HandlerResult {
-    let ListKeysParams { prefix, limit, cursor, watch, hex } = params;
+    let ListKeysParams { prefix, limit, cursor, watchable, watch, hex } = params;
     let wants_hex = hex.is_some_and(|hex| hex.0);
     let limit = limit.map_or(Paging::default().limit, |limit| limit.0);
     let prefix = prefix.map(|text| parse_bytes(text, Some(wants_hex))).transpose();
-    let prefix = prefix.map_err(|cause| invalid("prefix", cause))?;
+    let prefix = prefix.map_err(|cause| Problem::invalid("prefix", cause))?;
     let page = match (cursor, watch) {
-        (None, None) => list(&mut call, Selection::new(prefix.unwrap_or_default(), limit, wants_hex)?, None).await,
+        (None, None) => {
+            let start = if watchable.is_some_and(|flag| flag.0) { ListStart::FirstWithWatch } else { ListStart::First };
+            list(&mut call, Selection::new(prefix.unwrap_or_default(), limit, wants_hex)?, start).await
+        }
         (Some(cursor), None) => {
-            let malformed = || invalid("cursor", "this is not the `next` of a list of keys");
+            let malformed = || Problem::invalid("cursor", "this is not the `next` of a list of keys");
             let cursor = ListCursor::parse(&cursor).ok_or_else(malformed)?;
             if prefix.is_some_and(|prefix| prefix != cursor.prefix) {
-                return Err(invalid("cursor", "the cursor belongs to a list with another prefix"));
+                return Err(Problem::invalid("cursor", "the cursor belongs to a list with another prefix"));
             }
-            list(&mut call, Selection::new(cursor.prefix, limit, wants_hex)?, Some(cursor.next)).await
+            list(&mut call, Selection::new(cursor.prefix, limit, wants_hex)?, ListStart::From(cursor.next)).await
         }
         (None, Some(from)) => {
             self::watch(&mut call, Selection::new(prefix.unwrap_or_default(), limit, wants_hex)?, from).await
         }
-        (Some(_), Some(_)) => Err(invalid("watch", "a request has either `cursor` or `watch`")),
+        (Some(_), Some(_)) => Err(Problem::invalid("watch", "a request has either `cursor` or `watch`")),
     };
     call.ok(&page.map_err(Problem::about_keys)?)
-}
-
-fn invalid(parameter: &str, cause: impl AsRef<str>) -> Problem {
-    kinds::INVALID_REQUEST.because(cause).in_parameter(parameter)
 }
 
 /// The keys of a list or a watch, and how to render them.
@@ -90,9 +87,9 @@ struct Selection {
 impl Selection {
     fn new(prefix: Vec<u8>, limit: u32, wants_hex: bool) -> Result<Selection, Problem> {
         if prefix.starts_with(Key::RESERVED) {
-            return Err(invalid("prefix", RESERVED));
+            return Err(Problem::invalid("prefix", RESERVED));
         }
-        let too_long = || invalid("prefix", format!("a prefix can have at most {KEY_LIMIT} bytes"));
+        let too_long = || Problem::invalid("prefix", format!("a prefix can have at most {KEY_LIMIT} bytes"));
         Ok(Selection { range: KeyList::with_prefix(&prefix, limit).ok_or_else(too_long)?, prefix, wants_hex })
     }
 }
@@ -117,25 +114,27 @@ impl ListCursor {
     }
 }
 
-/// A page from the key `from` on, or the first page.
-async fn list(call: &mut Call, selection: Selection, from: Option<Key>) -> Result<KeyPage, Problem> {
+/// Which page of a list a request asks for.
+enum ListStart {
+    First,
+    FirstWithWatch,
+    From(Key),
+}
+
+async fn list(call: &mut Call, selection: Selection, start: ListStart) -> Result<KeyPage, Problem> {
     let Selection { prefix, mut range, wants_hex } = selection;
     let client = call.books().await?.client().clone();
-    let needs_one_group = range.within_part().is_some();
     // The cursor is taken first, so every change is in a page, or after the cursor, or both.
-    let watch = match from {
-        Some(from) => {
-            range.from = Some(from);
+    let watch = match start {
+        ListStart::First => None,
+        ListStart::FirstWithWatch => Some(stream::now(&client, true, call.time_left()).await?),
+        ListStart::From(key) => {
+            range.from = Some(key);
             None
         }
-        None if needs_one_group => {
-            let wait = (OTHER_GROUPS_WAIT + client.network_allowance()).min(call.time_left() / 2);
-            stream::now(&client, true, wait).await.ok()
-        }
-        None => Some(stream::now(&client, true, call.time_left()).await?),
     };
     // Each group's page has up to half of the limit, and the merged one is also rendered.
-    let groups = if needs_one_group { 1 } else { client.map().groups.len() };
+    let groups = if range.within_part().is_some() { 1 } else { client.map().groups.len() };
     call.reserve((groups + 2) * REPLIES_LIMIT / 2)?;
     let ScanRows { rows, next } = client.list_keys(&range, Some(call.time_left())).await.map_err(failure)?;
     Ok(KeyPage {
@@ -148,7 +147,7 @@ async fn list(call: &mut Call, selection: Selection, from: Option<Key>) -> Resul
 async fn watch(call: &mut Call, selection: Selection, from: String) -> Result<KeyPage, Problem> {
     let Selection { prefix, range, wants_hex } = selection;
     if from != "now" {
-        let malformed = |_| invalid("watch", "expected `now`, or the `watch` of an earlier response");
+        let malformed = |_| Problem::invalid("watch", "expected `now`, or the `watch` of an earlier response");
         // The stream of a restored cluster continues from an old cursor, but the watcher may have listed keys that were
         // lost.
         if from.parse::<ChangeCursor>().map_err(malformed)?.cluster != call.books().await?.client().cluster() {
