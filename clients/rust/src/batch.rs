@@ -7,7 +7,9 @@
 //! are routed again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::message::client::{Call, RefusalReason, Response, TransactionDone, TransfersDone};
@@ -17,7 +19,7 @@ use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::task::{coop, yield_now};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::batcher::{Batchable, Batcher, Groups, Lane, execute_batched};
 use crate::moves::Rerouter;
@@ -39,6 +41,8 @@ const LARGE_CHUNK_TRANSFERS: usize = 256;
 
 /// In a window, a transfer across groups counts as this many transfers within a group.
 const CROSS_GROUP_WEIGHT: usize = 4;
+/// Interval at which a chunk in the window checks whether one of its groups has become unavailable.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A transfer in progress.
 struct Item {
@@ -203,7 +207,8 @@ async fn execute_chunk(inner: &Inner, transfers: &[Transfer], chunk: Chunk, dead
     let is_large = chunk.items.len() >= LARGE_CHUNK_TRANSFERS;
     // Transfers to an unavailable group wait until their deadline, and would block the window for all others.
     let credits: BTreeSet<GroupId> = chunk.items.iter().filter_map(|item| item.credit).collect();
-    if !is_large || credits.iter().any(|group| inner.router.is_unavailable(*group)) {
+    let is_blocked = || credits.iter().any(|group| inner.router.is_unavailable(*group));
+    if !is_large || is_blocked() {
         return retry(inner, transfers, chunk, deadline, is_large).await;
     }
     let window = inner.windows.of(chunk.group, chunk.kind);
@@ -213,9 +218,16 @@ async fn execute_chunk(inner: &Inner, transfers: &[Transfer], chunk: Chunk, dead
             chunk.items.iter().map(|item| (item.index, answer_at_deadline(inner, chunk.group, item))).collect();
         return ChunkResult { answers, moved: Vec::new(), node: None };
     };
-    let report = retry(inner, transfers, chunk, deadline, true).await;
-    window.release(permit);
-    report
+    let mut retrying = pin!(retry(inner, transfers, chunk, deadline, true));
+    while !is_blocked() {
+        if let Ok(report) = timeout(OUTAGE_CHECK_INTERVAL, &mut retrying).await {
+            window.release(permit);
+            return report;
+        }
+    }
+    // An outage says nothing about the group's capacity, so the window keeps its size.
+    drop(permit);
+    retrying.await
 }
 
 /// Resends a chunk until all its transfers are final, one has moved, or the deadline passes.

@@ -5,10 +5,10 @@
 //! slow one shrinks the window, which then grows slowly (Jacobson, "Congestion Avoidance and Control", 1988; using
 //! delay instead of loss as the signal: Brakmo and Peterson, "TCP Vegas", 1995).
 //!
-//! A batch reserves its capacity once, before any part of it is sent, and keeps it until the end, regardless of
-//! retries. So no batch waits for capacity while holding some. If a batch has waited so long that no time is left for a
-//! response, it yields its capacity to the next one. Otherwise, once the queue was longer than the deadlines, every
-//! batch would be sent too late.
+//! A batch reserves its capacity once, before any part of it is sent, and keeps it until its end or an outage,
+//! regardless of retries. So no batch waits for capacity while holding some. If a batch has waited so long that no time
+//! is left for a response, it yields its capacity to the next one. Otherwise, once the queue was longer than the
+//! deadlines, every batch would be sent too late.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
