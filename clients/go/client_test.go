@@ -224,7 +224,7 @@ func TestAGroupThatIsDownOccupiesSlotsBrieflyAndTurnsNoCallAwayFromItsNode(t *te
 	}
 	var visits []string
 	for _, r := range seen() {
-		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1"))
+		visits = append(visits, fmt.Sprint(r.URL.Path[1:2], " ", r.Header.Get("Prefer") == "wait=1, fail-fast"))
 	}
 	// The retry shows that the other node can do better. A node that has not even waited is at fault itself.
 	equal(t, visits, []string{"a true", "a true", "b false", "b true", "a true"})

@@ -86,6 +86,10 @@ func (a answer) retryAfter() time.Duration {
 	return time.Duration(seconds) * time.Second
 }
 
+func (a answer) hasFailedFast() bool {
+	return a.header.Get("Preference-Applied") == "fail-fast"
+}
+
 // call is one call of the client, with all its attempts.
 type call struct {
 	client   *Client
@@ -97,10 +101,12 @@ type call struct {
 	// tried has the endpoints that have failed in this round, and foreign those of another cluster.
 	tried, foreign []int32
 	isRetry        bool
-	// waitsForGroup says that a node has waited in vain for its group. Its retries then stay out of the way of other calls.
+	// waitsForGroup says that a node has found its group unavailable. Its retries then stay out of the way of other calls.
 	waitsForGroup bool
 	// isHurried has the node give up soon, so that calls for a group that is down do not take all slots.
 	isHurried bool
+	// failsFast has the node not wait at all if it knows that the group is down.
+	failsFast bool
 	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing.
 	inDoubt bool
 }
@@ -169,6 +175,7 @@ func (c *call) enter(r request) bool {
 	isCrowded, ok := slots.take(c.ctx, c.pool)
 	if ok {
 		c.isHurried, c.endpoint = isCrowded && !c.isRetry, c.client.preferred.Load()
+		c.failsFast = isCrowded && c.pool == &slots.first
 		for slices.Contains(c.tried, c.endpoint) {
 			c.endpoint = c.following()
 		}
@@ -192,7 +199,7 @@ func (c *call) inSlot(r request, body []byte, result any) (got answer, isFinal b
 			}
 			client.slots.answered(c.pool)
 			return
-		case got.problem != nil && got.problem.Code == "unavailable" && took >= waited:
+		case got.problem != nil && got.problem.Code == "unavailable" && (took >= waited || got.hasFailedFast()):
 			// The node works, and may serve calls for other groups.
 			client.slots.release(c.pool)
 			c.waitsForGroup = true
@@ -310,7 +317,11 @@ func (c *call) exchange(r request, body []byte, result any) (answer, error) {
 	deadline, _ := ctx.Deadline()
 	wait := min(max(int(time.Until(deadline).Round(time.Second).Seconds())-1, 1), longest)
 	out.Header.Set("Authorization", "Bearer "+c.client.token())
-	out.Header.Set("Prefer", fmt.Sprintf("wait=%d", wait))
+	prefer := fmt.Sprintf("wait=%d", wait)
+	if c.failsFast {
+		prefer += ", fail-fast"
+	}
+	out.Header.Set("Prefer", prefer)
 	if cluster := c.client.cluster.Load(); cluster != nil {
 		out.Header.Set("Drachma-Cluster", *cluster)
 	}

@@ -17,7 +17,8 @@ class Front:
     hang         never responds
     overloaded   responds with 429 and `Retry-After`
     gateway      responds with 503 and `Retry-After`, but not as a node
-    group        holds the requests whose key has the word "down" as long as they prefer, and then responds with 503
+    group        holds the requests whose key has the word "down" as long as they prefer, and then responds with 503;
+                 at once if they prefer to fail fast
     idle         holds the requests for changes, as a node does while there are none, but forever
     """
 
@@ -25,8 +26,8 @@ class Front:
         self.cluster_id, self.fault, self.urls = cluster_id, "", []
         # The requests that a fault has hit, and the connections that are open now and were at most.
         self.attempts = self.open = self.peak = 0
-        # The responses that it has made up.
-        self.refusals = 0
+        # The requests that it has held.
+        self.held = 0
         self._servers: list[asyncio.Server] = []
 
     async def listen(self, node_port: int) -> None:
@@ -58,29 +59,31 @@ class Front:
                 self.attempts += bool(fault)
                 if fault == "cut":
                     return
-                if fault in ("hang", "group", "idle"):
+                fails_fast = fault == "group" and b"fail-fast" in _header(request, b"prefer")
+                if fault in ("hang", "group", "idle") and not fails_fast:
+                    self.held += 1
                     seconds = int(re.search(rb"wait=(\d+)", request)[1]) if fault == "group" else None
                     with suppress(asyncio.TimeoutError):
                         # It ends early if the client gives up.
                         await asyncio.wait_for(reader.read(), seconds)
                         return
                 if fault:
-                    self.refusals += 1
-                    writer.write(self._problem(fault))
+                    writer.write(self._problem(fault, fails_fast))
                     continue
                 node = node or await asyncio.open_connection(NODE, port)
                 # A node on a busy machine is not to add a 503 of its own.
-                node[1].write(re.sub(rb"wait=\d+", b"wait=30", request, count=1))
+                node[1].write(re.sub(rb"wait=\d+(, fail-fast)?", b"wait=30", request, count=1))
                 writer.write(await _message(node[0]))
         finally:
             if node:
                 node[1].close()
 
-    def _problem(self, fault: str) -> bytes:
+    def _problem(self, fault: str, fails_fast: bool) -> bytes:
         status, code = (429, fault) if fault == "overloaded" else (503, "unavailable")
         problem = {"type": "", "title": "", "status": status, "code": code, "outcome": "unknown", "detail": "an outage"}
         body = json.dumps(problem)
         headers = "" if fault == "gateway" else f"Drachma-Cluster: {self.cluster_id}\r\n"
+        headers += "Preference-Applied: fail-fast\r\n" if fails_fast else ""
         headers += f"Retry-After: 1\r\nContent-Length: {len(body)}"
         return f"HTTP/1.1 {status} Outage\r\n{headers}\r\n\r\n{body}".encode()
 

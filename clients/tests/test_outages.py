@@ -159,13 +159,13 @@ def test_calls_that_wait_do_not_hold_up_the_others(cluster: Cluster, programs: P
         assert await driver.pay("first") == "committed"
         front.fault = fault
         await driver.ask("pay" if fault == "group" else "changes", "down", copies=2000)
-        # A slot goes to the oldest and the newest call by turns, so one in the middle of the queue is served last.
-        # The payments therefore begin once the burst has queued, when its first calls have waited in vain.
-        await until(lambda: front.refusals if fault == "group" else front.attempts)
+        await until(lambda: front.attempts)
         for index in range(5):
             assert await driver.pay(f"beside-{index}") == "committed"
-        # So they were not served in order.
-        assert front.attempts < 2000, driver.name
+        # A slot goes to the oldest and the newest call by turns, so a call in the middle of the burst is served last.
+        # By then, only a few of the others may have kept a slot for long.
+        await until(lambda: fault == "idle" or front.attempts >= 2000)
+        assert front.held < 1000, driver.name
         assert front.peak <= MOST_CONNECTIONS, driver.name
 
     side_by_side(cluster, programs, [(client, fault) for client in HTTP_CLIENTS for fault in ["group", "idle"]], beside)

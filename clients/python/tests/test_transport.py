@@ -69,7 +69,7 @@ async def test_a_group_that_is_down_does_not_turn_new_calls_away_from_a_node(fak
         with pytest.raises(drachma.Unavailable):
             await it.pay("down")
         await it.pay(timeout=1.5)
-    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1")] * 2
+    assert [(seen.path[1], seen.headers["Prefer"]) for seen in fake.seen] == [("a", "wait=1, fail-fast")] * 2
 
 
 async def test_waiting_calls_share_one_back_off_and_few_connections(fake: Fake, connect: Connect) -> None:

@@ -14,6 +14,7 @@
 //! down or slow delays only the requests that need it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ use crate::other_attempts::OtherAttempts;
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, command, status};
 use crate::route::{RoutingContext, RoutingVersion};
-use crate::{Inner, Status};
+use crate::{Inner, Status, fail_fast};
 
 /// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
 /// other.
@@ -471,6 +472,10 @@ pub(crate) async fn execute_batched<T: Batchable>(
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, PriorAttempts) {
+    // The command may run in another task, which cannot stop this call.
+    if fail_fast::must_stop(&inner.router, &groups.all()) {
+        return pending().await;
+    }
     let (caller, reply) = oneshot::channel();
     let waiting = QueuedRequest { item: item.clone(), groups, routed_at, deadline, caller };
     let in_flight = {

@@ -108,6 +108,7 @@ mod create_accounts;
 mod cut;
 mod dial;
 mod entry_points;
+mod fail_fast;
 mod find;
 mod hedge;
 mod history;
@@ -188,6 +189,7 @@ pub use drachma_protocol::stream::report::{ReportError, ReportSums, SortedAccoun
 pub use drachma_protocol::stream::{ChangeCursor, ChangeWindow, CursorError, StreamError};
 pub use drachma_protocol::time::{Date, DateBasis, LogTime, Span, Timestamp};
 
+pub use crate::fail_fast::{GroupDown, fail_fast};
 pub use crate::find::LookupError;
 pub use crate::history::{RecordedCall, Recorder, Recording};
 pub use crate::id::new_id;

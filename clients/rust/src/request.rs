@@ -39,6 +39,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::Status;
 use crate::backoff::Backoff;
 use crate::connection::{LateResults, PendingResponse, SendError, cost};
+use crate::fail_fast;
 use crate::link::Link;
 use crate::other_attempts::OtherAttempts;
 use crate::outage::Waiter;
@@ -359,6 +360,7 @@ impl<'a> RetryLoop<'a> {
                         self.send_to(leader, call);
                     }
                 }
+                Event::AttemptDue if fail_fast::must_stop(self.router, &self.needed) => return pending().await,
                 Event::AttemptDue => {
                     self.election = None;
                     if self.may_send() {
@@ -411,6 +413,8 @@ impl<'a> RetryLoop<'a> {
 
     /// Retries after the result `Unavailable`.
     pub(crate) fn retry_after_outage(&mut self) {
+        // Only the coordinator has tried to reach the other groups so far.
+        self.router.connect_groups(&self.needed);
         self.retry();
         self.wait_with_others();
     }
@@ -431,6 +435,7 @@ impl<'a> RetryLoop<'a> {
     pub(crate) fn retry_after_handover(&mut self) {
         let pause = self.handover_backoff.pause();
         if pause >= MAX_HANDOVER_PAUSE && self.needed.len() > 1 {
+            self.router.connect_groups(&self.needed);
             self.wait_with_others();
         }
         self.start_over(pause);

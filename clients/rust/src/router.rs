@@ -36,6 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum pause between two refreshes in the background.
 const REFRESH_PAUSE: Duration = Duration::from_millis(25);
+/// How long a group must be without a leader to count as down, beyond the network's allowance. An election is shorter.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
 
 /// The shard map, the known leaders, and a link to every node.
 pub(crate) struct Router {
@@ -113,6 +115,13 @@ impl State {
     /// Whether a node is tried after the others: because it is silent, or connecting to it last failed.
     fn is_suspect(&self, node: NodeId) -> bool {
         self.silent.contains(&node) || self.links.get(&node).is_none_or(|link| link.has_failed())
+    }
+
+    fn seems_down(&self, group: GroupId) -> bool {
+        let nodes = self.routes.nodes(group);
+        let is_lost = |node: &NodeId| self.silent.contains(node) || self.routes.cannot_lead(group, *node);
+        // A group that was closed has no nodes, and its requests must go on to find their new group.
+        !nodes.is_empty() && (self.routes.unavailable(group) || nodes.iter().all(is_lost))
     }
 
     fn confirm_leader(&mut self, group: GroupId, node: NodeId) {
@@ -300,16 +309,22 @@ impl Router {
     /// that is in progress or known.
     pub(crate) fn watch_for_successor(&self, group: GroupId, silent: NodeId, sent: Instant) {
         let mut state = self.state();
-        let is_watched = state.watches.get(&group).is_some_and(|watch| !watch.is_finished());
-        if is_watched || state.successor(group, silent, sent).is_some() {
-            return;
+        if state.successor(group, silent, sent).is_none() {
+            self.watch_for_leader(&mut state, group, Some(silent));
         }
-        let others = state.routes.nodes(group).iter().filter(|node| **node != silent);
+    }
+
+    /// Asks the nodes of `group` to name its leader, unless that is in progress. A `silent` node is not asked, and does
+    /// not count as the answer.
+    fn watch_for_leader(&self, state: &mut State, group: GroupId, silent: Option<NodeId>) {
+        let is_watched = state.watches.get(&group).is_some_and(|watch| !watch.is_finished());
+        let Some(former) = silent.or_else(|| state.routes.target(group)).filter(|_| !is_watched) else { return };
+        let others = state.routes.nodes(group).iter().filter(|node| Some(**node) != silent);
         let others: Vec<Arc<Link>> = others.filter_map(|node| state.links.get(node).cloned()).collect();
         // Weak, because the task belongs to the state.
         let weak = Arc::downgrade(&self.state);
         let watch = tokio::spawn(async move {
-            let successor = next_leader(group, silent, others).await.filter(|leader| *leader != silent);
+            let successor = next_leader(group, former, others).await.filter(|leader| Some(*leader) != silent);
             if let Some((leader, state)) = successor.zip(weak.upgrade()) {
                 state.lock().unwrap_or_else(PoisonError::into_inner).confirm_leader(group, leader);
             }
@@ -481,6 +496,22 @@ impl Router {
     /// Whether `group` seems unavailable from here.
     pub(crate) fn is_unavailable(&self, group: GroupId) -> bool {
         self.state().routes.unavailable(group)
+    }
+
+    /// Whether `group` seems unavailable or hangs, and has had no leader for longer than an election. If so, the caller
+    /// sends it no request, which would have shown its return. So this looks for that in the background.
+    pub(crate) fn check_down(&self, group: GroupId) -> bool {
+        if !self.state().seems_down(group) {
+            return false;
+        }
+        let patience = DOWN_AFTER + self.network_allowance();
+        self.connect_groups(&BTreeSet::from([group]));
+        let mut state = self.state();
+        let is_down = state.confirmed.get(&group).is_none_or(|leader| leader.at.elapsed() >= patience);
+        if is_down {
+            self.watch_for_leader(&mut state, group, None);
+        }
+        is_down
     }
 
     /// The reason, if connecting to each node of `group` last failed because of an identity.

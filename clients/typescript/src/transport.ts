@@ -119,7 +119,7 @@ export class Transport {
 export class Call {
   /** Whether an attempt without an answer may have taken effect. A refusal then proves nothing. */
   inDoubt = false;
-  /** Whether a node has waited in vain for its group. Its retries then stay out of the way of other calls. */
+  /** Whether a node has found its group unavailable. Its retries then stay out of the way of other calls. */
   waitsForGroup = false;
   readonly #transport: Transport;
   readonly #signal: AbortSignal | undefined;
@@ -132,6 +132,8 @@ export class Call {
   #isRetry = false;
   /** Whether the node is to give up soon, so that calls for a group that is down do not take all slots. */
   #isHurried = false;
+  /** Whether the node is not to wait at all if it knows that the group is down. */
+  #failsFast = false;
 
   constructor(transport: Transport, options: CallOptions = {}) {
     this.#transport = transport;
@@ -155,6 +157,7 @@ export class Call {
       if (!(await this.#enter(lease, request))) break;
       this.#chooseEndpoint();
       this.#isHurried = !this.#isRetry && pool.isCrowded;
+      this.#failsFast = pool === slots.first && pool.isCrowded;
       const began = performance.now();
       let answer: Answer<Body> | undefined;
       cause = undefined;
@@ -174,7 +177,8 @@ export class Call {
       }
       const tookMs = performance.now() - began;
       const askedMs = Math.max(Number(answer?.headers.get("Retry-After")) || 0, 0) * 1000;
-      if (problem?.code === "unavailable" && tookMs >= WAITED_MS) {
+      const hasFailedFast = answer?.headers.get("Preference-Applied") === "fail-fast";
+      if (problem?.code === "unavailable" && (tookMs >= WAITED_MS || hasFailedFast)) {
         // The node works, and may serve calls for other groups.
         pool.release(lease);
         this.waitsForGroup = true;
@@ -270,7 +274,7 @@ export class Call {
     const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), longest);
     const headers: Record<string, string> = {
       Authorization: authorization,
-      Prefer: `wait=${wait}`,
+      Prefer: this.#failsFast ? `wait=${wait}, fail-fast` : `wait=${wait}`,
       ...request.headers,
     };
     if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
@@ -311,7 +315,7 @@ export class Call {
       throw new Error("a value without its revision as the ETag");
     }
     if (ok && request.needsWatch && !body.watch) {
-      throw new Error("the list has no cursor for a watch, because a group does not answer");
+      throw new Error("a page without the cursor `watch`");
     }
     if (ok && (request.name === undefined || (body.id === request.name && body.outcome === "committed"))) {
       return { body, headers };

@@ -89,7 +89,7 @@ test("a group that is down occupies slots briefly, and turns no call away from i
   }
   // The retry shows that the other node can do better. A node that has not even waited is at fault itself.
   assert.deepEqual(
-    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1"}`),
+    seen.map(({ request }) => `${request.url![1]} ${request.headers.prefer === "wait=1, fail-fast"}`),
     ["a true", "a true", "b false", "b true", "a true"],
   );
 });

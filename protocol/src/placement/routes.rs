@@ -138,7 +138,12 @@ impl Routes {
         let is_up = |node: &NodeId| !self.down.contains(node);
         let quorum = Quorum::new(self.voters(group).count().max(1));
         !quorum.is_quorum(self.voters(group).filter(is_up).count())
-            || route.nodes.iter().all(|node| !is_up(node) || route.no_quorum.contains(node))
+            || route.nodes.iter().all(|node| self.cannot_lead(group, *node))
+    }
+
+    /// Whether a node is unreachable, or has reported that the group has no quorum.
+    pub fn cannot_lead(&self, group: GroupId, node: NodeId) -> bool {
+        self.down.contains(&node) || self.groups.get(&group).is_some_and(|route| route.no_quorum.contains(&node))
     }
 }
 

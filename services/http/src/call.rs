@@ -216,7 +216,7 @@ impl Call {
 
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
     pub(crate) fn optional_idempotency_key(&self) -> Result<Option<TxnName>, Problem> {
-        let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
+        let invalid = |detail: String| Problem::invalid("Idempotency-Key", detail);
         let mut values = self.headers.get_all(IDEMPOTENCY_KEY).into_iter();
         let Some(value) = values.next() else { return Ok(None) };
         let text = String::from_utf8_lossy(value.as_bytes());
@@ -399,19 +399,27 @@ async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
     Ok(pairs)
 }
 
-/// The time in `Prefer: wait=SECONDS`. Other preferences are ignored, as RFC 7240 requires.
-fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
+/// The items of `Prefer`. Unknown ones are ignored, as RFC 7240 requires.
+pub(crate) fn preferences(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
+    values.flat_map(|value| value.split([',', ';']))
+}
+
+/// The time in `Prefer: wait=SECONDS`.
+fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
+    preferences(headers).find_map(|preference| {
         let (_, seconds) = preference.split_once('=').filter(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
         seconds.trim().trim_matches('"').parse().ok()
     })
 }
 
+pub(crate) fn needs_no_quorum(path: &str) -> bool {
+    matches!(path, "/v1/cluster" | "/v1/whoami")
+}
+
 /// Whether a request needs no quorum, or may be a long poll.
 fn waits_while_isolated(parts: &Parts) -> bool {
-    matches!(parts.uri.path(), "/v1/cluster" | "/v1/whoami")
-        || (parts.method == Method::GET && preferred_seconds(&parts.headers).is_some())
+    needs_no_quorum(parts.uri.path()) || (parts.method == Method::GET && preferred_seconds(&parts.headers).is_some())
 }
 
 fn wait(headers: &HeaderMap) -> Duration {

@@ -18,6 +18,7 @@ mod budget;
 mod call;
 mod cluster;
 mod console;
+mod fail_fast;
 mod guard;
 pub mod json;
 #[cfg(test)]
@@ -111,15 +112,20 @@ pub fn service(config: ServiceConfig) -> Service {
         .with_state(Arc::clone(&shared));
     // As a layer of the router, the guard would cost every request several allocations.
     let guard = Guard::new(cluster, is_loopback);
-    Arc::new(move |request: Request| match guard.check(&request) {
-        // Routing is a large part of a payment's cost, and its path has no parameters.
-        Ok(()) if request.method() == Method::POST && request.uri().path() == api::TRANSACTIONS => {
-            guard.finish(axum::handler::Handler::call(api::transactions::pay, request, Arc::clone(&shared)))
-        }
-        Ok(()) if request.uri().path().starts_with(api::KEY) => {
-            guard.finish(api::keys::serve(request, Arc::clone(&shared)))
-        }
-        Ok(()) => guard.finish(routes.clone().call(request).map(IntoResponse::into_response)),
-        Err(problem) => guard.finish(guard::refuse(request.into_body(), problem)),
+    Arc::new(move |request: Request| {
+        let fails_fast = fail_fast::applies(&request, &shared);
+        let is_about_keys = request.uri().path().starts_with(api::KEYS);
+        let response = match guard.check(&request) {
+            // Routing is a large part of a payment's cost, and its path has no parameters.
+            Ok(()) if request.method() == Method::POST && request.uri().path() == api::TRANSACTIONS => {
+                guard.finish(axum::handler::Handler::call(api::transactions::pay, request, Arc::clone(&shared)))
+            }
+            Ok(()) if request.uri().path().starts_with(api::KEY) => {
+                guard.finish(api::keys::serve(request, Arc::clone(&shared)))
+            }
+            Ok(()) => guard.finish(routes.clone().call(request).map(IntoResponse::into_response)),
+            Err(problem) => guard.finish(guard::refuse(request.into_body(), problem)),
+        };
+        if fails_fast { guard.finish(fail_fast::serve(response, is_about_keys)) } else { response }
     })
 }

@@ -127,7 +127,7 @@ fn shared_parameters() -> Value {
         },
         "Prefer": {
             "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
-            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing.",
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30, or 900 for a report or a closing. `fail-fast` asks for a 503 at once if the request needs a group that is down.",
         },
         "Cluster": {
             "name": "Drachma-Cluster", "in": "header", "required": false, "schema": {"type": "string"},

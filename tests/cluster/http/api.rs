@@ -80,13 +80,14 @@ impl Api {
 
     /// Repeats a request that gets 503 before its wait has ended, as every client must.
     pub(crate) fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Reply {
-        let wait =
-            self.headers.get("Prefer").map(|header| Duration::from_secs(header["wait=".len()..].parse().unwrap()));
+        let seconds = |header: &String| header.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap();
+        let wait = self.headers.get("Prefer").map(seconds).map(Duration::from_secs);
         let end = Instant::now() + wait.unwrap_or(TIMEOUT);
         loop {
             let reply = Reply::read(self.send(method, path, &body));
             let may_repeat = !self.is_strict || reply.text.contains("cannot connect to the cluster");
-            if reply.status != 503 || !may_repeat || Instant::now() >= end {
+            let has_failed_fast = reply.header("preference-applied") == "fail-fast";
+            if reply.status != 503 || !may_repeat || has_failed_fast || Instant::now() >= end {
                 return reply;
             }
         }

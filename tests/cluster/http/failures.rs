@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use drachma_protocol::ids::NodeId;
 use serde_json::json;
 
-use super::api::{Api, Reply, one};
+use super::api::{Api, Reply, leg, one};
 use super::start;
-use crate::support::{TestCluster, wait_until};
+use crate::support::{TestCluster, configuration, wait_until};
 
 #[test]
 fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
@@ -25,6 +25,41 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     the_console_needs_no_quorum(&api.as_user(&unused));
     a_request_is_charged_for_what_it_will_read(&api);
     a_503_is_not_stored_and_outcomes_survive_a_crash(&mut cluster, &api, &first);
+}
+
+#[test]
+fn only_the_payments_that_need_a_group_that_is_down_fail_fast() {
+    let mut cluster = TestCluster::with_http("http-fail-fast", &configuration(2, &[&[1], &[2]]));
+    let api = Api::new(&cluster);
+    api.put("/v1/ledgers/EUR", json!({"number": 978, "scale": 2})).assert_status(201);
+    // Their names and accounts are spread over both groups.
+    let payments = |round: &str| {
+        let payment = |index| {
+            let [from, to] = ["from", "to"].map(|side| format!("{side}{index}"));
+            let create = [&from, &to].map(|name| json!({"ledger": "EUR", "name": name, "rule": "none"}));
+            json!({"id": format!("{round}{index}"), "create": create, "transfers": [leg(&from, &to, "1.00")]})
+        };
+        json!({"transactions": (0..64).map(payment).collect::<Vec<_>>()})
+    };
+    api.post("/v1/batch", payments("before")).assert_status(200).has(json!({"committed": 64}));
+    cluster.local.kill_all(&[NodeId(2)]).unwrap();
+    wait_until("the group counts as down", || {
+        api.with("Prefer", "wait=1, fail-fast").get("/v1/ledgers/EUR/accounts").header("preference-applied")
+            == "fail-fast"
+    });
+
+    let impatient = api.with("Prefer", "wait=30, fail-fast");
+    let sent = Instant::now();
+    let batch = impatient.post("/v1/batch", payments("during")).assert_status(200).json;
+    assert!(sent.elapsed() < Duration::from_secs(20));
+    let results = batch["results"].as_array().unwrap();
+    for status in [201, 503] {
+        let index = results.iter().position(|result| result["status"] == status).expect("both kinds occur");
+        let mut body = payments("during")["transactions"][index].take();
+        let name = body.as_object_mut().unwrap().remove("id").unwrap();
+        let reply = impatient.pay(name.as_str().unwrap(), &body);
+        assert_eq!(reply.header("preference-applied") == "fail-fast", status == 503, "{}", reply.text);
+    }
 }
 
 fn copies_of_a_running_request_wait(cluster: &mut TestCluster, api: &Api) {

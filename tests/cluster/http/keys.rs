@@ -201,6 +201,9 @@ fn a_transaction_returns_its_results(cluster: &TestCluster, api: &Api) {
     transact(api, "again", body).assert_problem(412, "precondition_failed").has(json!({"final": true}));
     let unmet = json!({"conditions": [{"key": "t/log", "equals": "x"}], "writes": [{"key": "t/new", "put": ""}]});
     api.post("/v1/keys", unmet).assert_status(412).has(json!({"pointer": "#/conditions/0", "final": false}));
+    let conditions = json!([{"key": "t/log", "exists": true}, {"key": &right, "exists": false}]);
+    let second = json!({"conditions": conditions, "writes": [{"key": "t/new", "put": ""}]});
+    api.post("/v1/keys", second).assert_status(412).has(json!({"pointer": "#/conditions/1"}));
     for (write, code) in [
         (json!({"key": "t/log", "add": 1}), "not_a_number"),
         (json!({"key": "t/count", "add": 1}), "overflow"),
@@ -240,7 +243,7 @@ fn a_retry_never_adds_twice_and_never_undoes_a_later_write(cluster: &TestCluster
 
 fn bad_input_is_refused_and_changes_nothing(_: &TestCluster, api: &Api) {
     let kept = revision(put(api, "bad/kept", "v"));
-    let cursor = watch_cursor(&page(api, "prefix=bad/"));
+    let cursor = watch_cursor(&page(api, "prefix=bad/&watchable=true"));
     let refused = |reply: Reply, parameter: &str, words: &str| {
         reply.assert_problem(400, "invalid_request").has(json!({"parameter": parameter})).assert_contains(words);
     };
@@ -257,6 +260,7 @@ fn bad_input_is_refused_and_changes_nothing(_: &TestCluster, api: &Api) {
     }
     put(api, "bad/kept", &"x".repeat(VALUE_LIMIT + 1)).assert_problem(413, "too_large").assert_contains("256 KiB");
     put(&api.with("Content-Encoding", "gzip"), "bad/kept", "x").assert_problem(415, "unsupported_media_type");
+    refused(put(&api.with("Content-Range", "bytes 0-0/9"), "bad/kept", "x"), "Content-Range", "whole value");
     for ttl in ["", "0", "-1", "0.0001", "315360001", "10s", "NaN", "inf", "1e400"] {
         refused(put(api, &format!("bad/kept?ttl={ttl}"), "x"), "ttl", "in seconds");
     }
@@ -316,7 +320,7 @@ fn bad_input_is_refused_and_changes_nothing(_: &TestCluster, api: &Api) {
 fn a_tenant_has_only_its_own_keys(cluster: &TestCluster, api: &Api) {
     let users = ["mine --role poster --names mine --keys mine", "viewer --role reader --keys mine"];
     let [tenant, viewer] = cluster.tokens(users).map(|token| api.as_user(&token));
-    let mut cursor = watch_cursor(&page(&tenant, ""));
+    let mut cursor = watch_cursor(&page(&tenant, "watchable=true"));
     let secret = revision(put(api, "theirs/secret", "s"));
     put(&tenant, "mine/a", "1").assert_status(200);
     let guess =
@@ -359,7 +363,7 @@ fn a_watch_continues_a_list_and_sees_an_expiry(_: &TestCluster, api: &Api) {
     let old = revision(put(api, "w/a", "1"));
     put(&if_match(api, old), "w/a", "2").assert_status(200);
     let from = now(api);
-    let listed = page(api, "prefix=w/");
+    let listed = page(api, "prefix=w/&watchable=true");
     assert_has(&listed, &json!({"data": [{"key": "w/a", "value": "2"}], "next": null}));
     let mut cursor = watch_cursor(&listed);
     let start = cursor.clone();
@@ -447,7 +451,7 @@ fn a_watch_that_would_miss_changes_expires() {
         let reply = api.get(&format!("/v1/keys?prefix=gap/&watch={cursor}"));
         reply.assert_problem(410, "watch_expired").has(json!({"parameter": "watch"}));
     };
-    let list = |api: &Api| watch_cursor(&page(api, "prefix=gap/"));
+    let list = |api: &Api| watch_cursor(&page(api, "prefix=gap/&watchable=true"));
 
     // Only renewals are dropped, and they have left nothing in the history.
     let mut last = revision(put(&api, "gap/lock", "v"));
@@ -498,8 +502,26 @@ fn a_key_needs_only_its_own_group() {
     assert_has(&page(&api, &format!("prefix={near}/")), &json!({"data": [{"value": "1"}], "watch": null}));
 
     let hasty = api.with("Prefer", "wait=1");
-    for reply in [put(&hasty, &format!("{far}/a"), "2"), get(&hasty, &format!("{far}/a")), hasty.get("/v1/keys")] {
+    let lists =
+        [String::new(), format!("prefix={near}/&watchable=true")].map(|query| hasty.get(&format!("/v1/keys?{query}")));
+    for reply in [put(&hasty, &format!("{far}/a"), "2"), get(&hasty, &format!("{far}/a"))].into_iter().chain(lists) {
         let reply = reply.assert_problem(503, "unavailable").assert_contains("Idempotency-Key");
         assert!(!reply.text.contains("money"), "{}", reply.text);
     }
+
+    let impatient = api.with("Prefer", "wait=30, fail-fast");
+    wait_until("the group counts as down", || {
+        let reply = get(&api.with("Prefer", "wait=1, fail-fast"), &format!("{far}/a"));
+        reply.header("preference-applied") == "fail-fast"
+    });
+    for reply in [put(&impatient, &format!("{far}/a"), "2"), impatient.get(&format!("/v1/keys?prefix={far}/"))] {
+        let reply = reply.assert_problem(503, "unavailable").assert_contains("group g2 has no quorum");
+        assert!(!reply.text.contains("money") && !reply.header("drachma-cluster").is_empty(), "{}", reply.text);
+    }
+    put(&impatient, &format!("{near}/a"), "2").assert_status(200);
+    assert_has(&page(&impatient, &format!("prefix={near}/")), &json!({"data": [{"value": "2"}], "watch": null}));
+    impatient.get("/v1/cluster").assert_status(200);
+    // No request waits for the group, and yet the node notices its return.
+    cluster.start_all();
+    wait_until("the group is back", || get(&impatient, &format!("{far}/a")).status == 200);
 }

@@ -103,6 +103,8 @@ class _Failure:
     problem: api.Problem | None = None
     retry_after: float = 0
     cause: Exception | None = None
+    # Whether the node has not waited, because it knows that the group is down.
+    has_failed_fast: bool = False
 
     @property
     def code(self) -> str:
@@ -221,7 +223,9 @@ class Call:
         self._limit, self._pause = transport.attempt_timeout, FIRST_PAUSE
         self._endpoint = 0
         self._is_retry = False
-        # Whether a node has waited in vain for its group. Its retries then stay out of the way of other calls.
+        # Whether the node is not to wait at all if it knows that the group is down.
+        self._fails_fast = False
+        # Whether a node has found its group unavailable. Its retries then stay out of the way of other calls.
         self.waits_for_group = False
         # The endpoints that have failed in this round.
         self._tried: set[int] = set()
@@ -291,7 +295,9 @@ class Call:
             while self._endpoint in self._tried:
                 self._endpoint = (self._endpoint + 1) % len(transport.endpoints)
             # When slots are scarce, calls for a group that is down must give theirs back soon.
-            is_hurried = not self._is_retry and 2 * pool.free < pool.size
+            is_crowded = 2 * pool.free < pool.size
+            is_hurried = is_crowded and not self._is_retry
+            self._fails_fast = is_crowded and pool is transport.slots.first
             result = await self._attempt(request, target, content, 1 if is_hurried else LONGEST_WAIT)
             if not isinstance(result, _Failure):
                 end = "answered"
@@ -302,8 +308,8 @@ class Call:
             took, retry_after = time.monotonic() - began, result.retry_after
             if took > self._limit / 2:
                 self._limit *= 2
-            if result.code == "unavailable" and took >= 0.5:
-                # The node works, and has waited for some group that does not.
+            if result.code == "unavailable" and (took >= 0.5 or result.has_failed_fast):
+                # The node works, but some group does not.
                 end, self.waits_for_group = "neutral", True
                 return result
             with transport.lock:
@@ -334,7 +340,7 @@ class Call:
         transport = self._transport
         limit, wait = (LONGEST_REPORT + 1, LONGEST_REPORT) if request.is_long else (self._limit, wait)
         limit = max(min(limit, self._deadline - time.monotonic()), 0.001)
-        prefer = f"wait={min(max(int(limit) - 1, 1), wait)}"
+        prefer = f"wait={min(max(int(limit) - 1, 1), wait)}" + (", fail-fast" if self._fails_fast else "")
         headers = {"Authorization": transport.authorization, "Prefer": prefer, **request.headers}
         if transport.cluster is not None:
             headers["Drachma-Cluster"] = transport.cluster
@@ -376,7 +382,9 @@ class Call:
         if is_final:
             return request.error(problem, is_replay)
         asked = response.headers.get("Retry-After", "")
-        return _Failure(describe(problem), problem, float(asked) if asked.isdecimal() else 0)
+        retry_after = float(asked) if asked.isdecimal() else 0
+        has_failed_fast = response.headers.get("Preference-Applied") == "fail-fast"
+        return _Failure(describe(problem), problem, retry_after, has_failed_fast=has_failed_fast)
 
 
 def encode(body: object) -> bytes:

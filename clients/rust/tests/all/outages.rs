@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use drachma_client::{Client, Status};
+use drachma_client::{Client, GroupDown, Status, fail_fast};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot};
 use drachma_protocol::message::client::{Call, LeaderDone, ReadDone, RefusalReason, Response};
 use drachma_protocol::model::TransferResult;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::fake::{FakeCluster, ReceivedRequest, Reply, committed, item, refused, transfer, transfers_response};
 
@@ -98,6 +98,73 @@ async fn transfers_to_a_group_that_is_down_do_not_flood_their_coordinator() {
 #[tokio::test(start_paused = true)]
 async fn transfers_to_a_group_that_hangs_do_not_flood_their_coordinator() {
     wait_through(|received| all(received, TransferResult::Retry), pay_across).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_fails_fast_only_while_a_group_that_it_needs_is_down() {
+    let started_at = Instant::now();
+    let fake = FakeCluster::start_with_leader_watch(&[&[1], &[2]], &[], move |received| {
+        let is_down = received.request.group == GroupId(2) && (SETTLED..OUTAGE).contains(&started_at.elapsed());
+        match received.request.call {
+            Call::Leader(_) => Reply::Answer(Response::Leader(LeaderDone { leader: (!is_down).then_some(NodeId(2)) })),
+            _ if is_down => refused(RefusalReason::NoQuorum, None),
+            _ => committed(),
+        }
+    })
+    .await;
+    let client = fake.client().await;
+    let pay = async |id, debit, credit| {
+        fail_fast(client.transfer(transfer(id, debit, credit), None)).await.map(|answer| answer.status)
+    };
+    let down = Err(GroupDown { group: GroupId(2) });
+    sleep_until(started_at + SETTLED - ELECTION).await;
+    assert_eq!(pay(1, 101, 102).await, Ok(Status::Committed));
+    sleep_until(started_at + SETTLED).await;
+    assert_eq!(pay(2, 101, 102).await, down);
+    assert!(started_at.elapsed() > SETTLED + ELECTION, "it waits through an election");
+
+    let known_at = Instant::now();
+    assert_eq!(pay(3, 101, 102).await, down);
+    assert_eq!(pay(4, 1, 101).await, down);
+    assert_eq!(known_at.elapsed(), Duration::ZERO);
+    assert_eq!(pay(5, 1, 2).await, Ok(Status::Committed));
+
+    // Although no request waits for the group, the client notices its return.
+    sleep_until(started_at + OUTAGE).await;
+    assert_eq!(pay(6, 101, 102).await, down);
+    sleep(ELECTION).await;
+    assert_eq!(pay(6, 101, 102).await, Ok(Status::Committed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_that_hangs_counts_as_down() {
+    let fake = FakeCluster::start(&[&[1], &[2]], &[], |_| Reply::Silence).await;
+    let client = fake.client().await;
+    assert_eq!(client.transfer(transfer(1, 101, 102), Some(SETTLED)).await.status, Status::Unknown);
+    let started_at = Instant::now();
+    let answer = fail_fast(client.transfer(transfer(2, 101, 102), Some(SETTLED))).await;
+    assert_eq!((answer.err(), started_at.elapsed()), (Some(GroupDown { group: GroupId(2) }), Duration::ZERO));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_batches_to_a_group_that_goes_down_leave_the_window_to_the_others() {
+    let fake = FakeCluster::start(&[&[1], &[2], &[3]], &[3], |received| {
+        let is_for_third = received.transfers()[0].credit == AccountId(201);
+        if is_for_third { all(&received, TransferResult::Unavailable) } else { committed() }
+    })
+    .await;
+    let client = fake.client().await;
+    let send = |first: u128, credit| {
+        let client = client.clone();
+        let batch: Vec<_> = (first..first + 4000).map(|id| transfer(id, 1, credit)).collect();
+        async move { client.transfers(&batch, Some(OUTAGE)).await }
+    };
+    // Two of them fill the window, before the client knows of the outage.
+    let _stuck: JoinSet<_> = [1, 10_000, 20_000].into_iter().map(|first| send(first, 201)).collect();
+    sleep(Duration::from_millis(1)).await;
+    let started_at = Instant::now();
+    assert!(send(30_000, 101).await.iter().all(|answer| answer.status == Status::Committed));
+    assert!(started_at.elapsed() <= SETTLED, "{:?}", started_at.elapsed());
 }
 
 const ELECTION: Duration = Duration::from_millis(350);

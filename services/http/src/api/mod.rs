@@ -23,6 +23,7 @@ use axum::routing::{get, post};
 use crate::ServiceState;
 
 pub(crate) const TRANSACTIONS: &str = "/v1/transactions";
+pub(crate) const KEYS: &str = "/v1/keys";
 /// The rest of such a path is a key. [`keys::serve`] answers it, not the router.
 pub(crate) const KEY: &str = "/v1/keys/";
 
@@ -53,7 +54,7 @@ pub(crate) fn routes() -> Router<Arc<ServiceState>> {
         .route("/v1/ledgers/{ledger}/accounts/{name}/entries", get(accounts::list_entries))
         .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
         .route("/v1/ledgers/{ledger}/accounts/{name}/updates", get(accounts::list_updates))
-        .route("/v1/keys", get(keys::list::list_keys).post(keys::transact_keys))
+        .route(KEYS, get(keys::list::list_keys).post(keys::transact_keys))
         .route("/v1/reads", post(accounts::read))
         .route("/v1/changes", get(changes::list_changes))
         .route("/v1/events", get(events::list_events))
