@@ -35,11 +35,12 @@ pub(crate) fn denied(action: impl std::fmt::Display) -> Failure {
 
 /// If these operations were denied, says why on standard error.
 pub(crate) async fn explain(context: &Context, status: Status, operations: &[Operation]) {
-    if status == Status::Denied
-        && let Ok(grant) = context.client.grant(context.timeout).await
-    {
-        let transaction = Transaction { operations: operations.to_vec(), ..Transaction::default() };
-        output::remark(format!("{}\nhint: {HINT}", transaction.explain_denial(&grant)));
+    if status != Status::Denied {
+        return;
+    }
+    let transaction = Transaction { operations: operations.to_vec(), ..Transaction::default() };
+    if let Some(reason) = context.books.explain_denial(&transaction, Some(context.timeout)).await {
+        output::remark(format!("{reason}\nhint: {HINT}"));
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::ids::AccountId;
 use crate::planted::planted;
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
@@ -365,6 +366,21 @@ impl Transaction {
         format!("{user} {}", self.certain_cause(by).unwrap_or_else(|| self.possible_causes(by)))
     }
 
+    /// The paying accounts whose absence would explain a denial, each once. An id belongs to its account's ledger, so
+    /// only users of all ledgers may debit a missing account. Empty if the user's rights explain the denial anyway.
+    pub fn payers_that_must_exist(&self, by: &Grant) -> Vec<AccountId> {
+        if by.has_in_all_ledgers(Write) || self.certain_cause(by).is_some() {
+            return Vec::new();
+        }
+        let payers = self.operations.iter().filter_map(|operation| match operation {
+            Operation::Transfer(transfer) => Some(transfer.debit),
+            Operation::Hold(hold) => Some(hold.transfer.debit),
+            _ => None,
+        });
+        let mut seen: BTreeSet<AccountId> = self.creations().map(|new| new.id).collect();
+        payers.filter(|payer| seen.insert(*payer)).collect()
+    }
+
     fn certain_cause(&self, by: &Grant) -> Option<String> {
         let missing: Vec<_> = self.permissions().iter().filter(|needed| !by.has(*needed)).collect();
         if !missing.is_empty() {
@@ -434,7 +450,6 @@ impl Transaction {
         if let [Operation::Create(_)] = self.operations[..] {
             causes.push("may not create this account: that number is taken in another ledger");
         } else if causes.is_empty() || by.ledgers().is_some() {
-            // An id belongs to its account's ledger, so only users of all ledgers may debit a missing account.
             causes.push("may not use one of these accounts or keys, or a paying account does not exist");
         }
         causes.join("; or it ")

@@ -27,7 +27,7 @@ fn a_token_has_only_its_users_rights() {
             another_ledgers_manager_cannot_take_an_accounts_number,
             a_ledgers_scale_needs_no_keys_and_never_changes,
             a_retry_cannot_pay_in_another_cluster,
-            a_denial_says_that_the_account_may_be_missing,
+            a_denial_names_a_payer_that_does_not_exist,
             a_name_of_another_ledger_looks_like_one_that_does_not_exist,
             only_an_unbounded_user_can_fill_up_an_account_and_the_sums_still_add_up,
         ],
@@ -283,10 +283,15 @@ fn a_retry_cannot_pay_in_another_cluster(cluster: &TestCluster, api: &Api) {
     api.with("Drachma-Cluster", cluster_id).pay("h27", &body).assert_replays(&first);
 }
 
-fn a_denial_says_that_the_account_may_be_missing(cluster: &TestCluster, api: &Api) {
-    let [bounded] =
-        cluster.tokens(["bounded --role poster --ledgers 978 --names all"]).map(|token| api.as_user(&token));
-    bounded.pay("h29", &one("alcie", "bank", "1.00")).assert_problem(403, "denied").assert_contains("does not exist");
+fn a_denial_names_a_payer_that_does_not_exist(cluster: &TestCluster, api: &Api) {
+    let [bounded] = cluster.tokens(["bounded --role pay --ledgers 978 --names all"]).map(|token| api.as_user(&token));
+    let legs = [leg("alice", "bank", "1.00"), leg("alcie", "bank", "1.00")];
+    for body in [json!({"transfers": legs}), json!({"transfers": legs, "hold": {"seconds": 600}})] {
+        let denied = bounded.pay("h29", &body).assert_problem(403, "denied");
+        denied.has(json!({"detail": "the paying account alcie does not exist"}));
+    }
+    // A payer that exists is not blamed.
+    bounded.pay("h29", &one("bank", "alice", "1.00")).assert_problem(403, "denied").assert_contains("`issue`");
     bounded.pay("h29", &one("alice", "bank", "1.00")).assert_status(201);
     let typo = api.pay("h29:owner", &one("alcie", "bank", "1.00"));
     typo.assert_problem(402, "no_such_account").has(json!({"account": "alcie", "pointer": "#/transfers/0"}));

@@ -202,6 +202,8 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts(
         ("transfer 1 2 3", 1, "payments may not move 3 at once: its max_amount is 2"),
         ("transfer 1 1001 3", 1, "its max_amount is 2"),
         ("pay ~1 ~1001 3 --ledger one --hold 1h --name large", 1, "max_amount"),
+        ("transfer 100099 1 1", 1, "the paying account 100099 does not exist"),
+        ("transfer 100001 1 1", 1, "may not use one of these accounts"),
         ("kv put orders/1 paid", 0, "committed"),
         ("run pay.csv", 0, "audit: skipped"),
         ("pay ~100001 ~200001 1 --ledger two --name other", 1, "may read no ledger named two"),

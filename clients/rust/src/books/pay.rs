@@ -21,12 +21,14 @@ use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::history::{Invocation, RecordEnd};
 use crate::race::within;
-use crate::{Status, TransactionAnswer, single, transaction};
+use crate::{Status, TransactionAnswer, fail_fast, single, transaction};
 
 /// Maximum number of payments of a batch that are in progress at once.
 const MAX_CONCURRENT_PAYMENTS: usize = 1024;
-/// How long a denied call waits for the user's rights, to explain the denial.
+/// How long a denied call waits for the user's rights, and then for the paying accounts, to explain the denial.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of paying accounts that it reads for that.
+const MAX_EXPLAINED_PAYERS: usize = 16;
 /// Maximum number of records in memory while only their names are wanted.
 pub(super) const RECORDS_AT_ONCE: usize = 128;
 
@@ -77,7 +79,7 @@ impl<'a> Driver<'a> {
                     _ => waited_for.and_then(|index| transaction.subjects().nth(index as usize)),
                 };
                 if let Some(subject) = awaited {
-                    self.waited_for = Some(self.describe(subject, transaction));
+                    self.waited_for = Some(self.books.describe(subject, transaction));
                 }
                 if status == Status::Denied {
                     return Err(Box::pin(self.books.denial(transaction, until)).await);
@@ -118,17 +120,6 @@ impl<'a> Driver<'a> {
                 DriverResponse::Paused(random() as u32)
             }
         })
-    }
-
-    /// An account or key of a transaction, as the caller has named it.
-    fn describe(&self, subject: Subject<'_>, transaction: &Transaction) -> String {
-        for Line { ledger, from, to, .. } in self.books.preview(transaction) {
-            let is_subject = |account: &AccountRef| subject == Subject::Account(account.id(ledger.number));
-            if let Some(AccountRef::Name(name)) = [from, to].into_iter().find(is_subject) {
-                return format!("account {name}");
-            }
-        }
-        subject.to_string()
     }
 
     /// The nearest replica's answer to a question that accepts a local read, if it gives one.
@@ -205,13 +196,37 @@ impl Books {
         results
     }
 
-    /// The error of a transaction that was denied. A group gives no reason, so this asks for the user's rights.
+    /// Explains why a transaction was denied; `None` if no node responds in time. A group gives no reason, so this asks
+    /// for the user's rights, and reads the paying accounts. It reads them as that user, and so reveals no secret.
+    pub async fn explain_denial(&self, transaction: &Transaction, deadline: Option<Duration>) -> Option<String> {
+        let until = self.until(deadline);
+        let timeout = || until.left().map_or(EXPLAIN_TIMEOUT, |left| left.min(EXPLAIN_TIMEOUT));
+        let grant = self.client.grant(timeout()).await.ok()?;
+        let mut payers = transaction.payers_that_must_exist(&grant);
+        payers.truncate(MAX_EXPLAINED_PAYERS);
+        let reads: Vec<_> = payers.iter().map(|payer| self.client.read_account(*payer, Some(timeout()))).collect();
+        let answers = join_all(reads).await;
+        let Some(missing) = answers.iter().position(|answer| matches!(answer.account, Ok(None))) else {
+            return Some(transaction.explain_denial(&grant));
+        };
+        Some(format!("the paying {} does not exist", self.describe(Subject::Account(payers[missing]), transaction)))
+    }
+
+    /// The error of a transaction that was denied.
     pub(super) async fn denial(&self, transaction: &Transaction, until: CallDeadline) -> Error {
-        let timeout = until.left().map_or(EXPLAIN_TIMEOUT, |left| left.min(EXPLAIN_TIMEOUT));
-        match self.client.grant(timeout).await {
-            Ok(grant) => Error::refused(Code::Denied, transaction.explain_denial(&grant)),
-            Err(_) => Error::refused(Code::Denied, "the user lacks the rights for this request"),
+        let reason = Box::pin(self.explain_denial(transaction, until.left())).await;
+        Error::refused(Code::Denied, reason.unwrap_or_else(|| "the user lacks the rights for this request".to_owned()))
+    }
+
+    /// An account or key of a transaction, as the caller has named it.
+    fn describe(&self, subject: Subject<'_>, transaction: &Transaction) -> String {
+        for Line { ledger, from, to, .. } in self.preview(transaction) {
+            let is_subject = |account: &AccountRef| subject == Subject::Account(account.id(ledger.number));
+            if let Some(account) = [from, to].into_iter().find(is_subject) {
+                return format!("account {account}");
+            }
         }
+        subject.to_string()
     }
 
     /// Sends a transaction with a raw id, and turns a denial into an error that explains it.
@@ -223,7 +238,14 @@ impl Books {
     }
 
     async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: CallDeadline) -> Result<Receipt, Error> {
-        match self.pay_until(name, payment, until).await {
+        let result = if fail_fast::is_active() {
+            // A group that is down ends only the payments that need it.
+            let result = Box::pin(fail_fast(self.pay_until(name, payment, until))).await;
+            result.unwrap_or(Err(Error::Unknown(Status::Unavailable)))
+        } else {
+            self.pay_until(name, payment, until).await
+        };
+        match result {
             Err(Error::Conflict(_)) => Err(Error::Conflict(None)),
             result => result,
         }
