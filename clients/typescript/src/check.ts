@@ -7,6 +7,12 @@ export function refuse(rule: string, code = "invalid_request"): never {
   throw new RefusedError(`${code}: ${rule}`, code);
 }
 
+/** Refuses options that are not known, because a misspelt condition or lifetime would have no effect. */
+export function checkOptions(options: object, known: readonly string[]): void {
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) refuse(`there is no option \`${unknown}\`; expected one of ${known.join(", ")}`);
+}
+
 /** Refuses a request in which a missing value or a word stands where an amount or a term belongs. */
 export function checkForms({ transfers, hold, update }: api.TransactionRequest): void {
   // JSON leaves out a pair whose value is `undefined`, so data that the caller means to delete would stay.

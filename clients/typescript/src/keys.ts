@@ -1,6 +1,6 @@
 // The calls on keys.
 
-import { refuse } from "./check.js";
+import { checkOptions, refuse } from "./check.js";
 import { ResultLostError } from "./errors.js";
 import {
   type Data,
@@ -39,6 +39,11 @@ export interface PutOptions extends DeleteOptions {
   /** Only if the key does not exist. */
   ifAbsent?: boolean;
 }
+
+const WRITE_OPTIONS = ["idempotencyKey", "timeoutMs", "signal"] satisfies (keyof WriteOptions)[];
+const DELETE_OPTIONS = ["ifRevision", ...WRITE_OPTIONS] satisfies (keyof DeleteOptions)[];
+const PUT_OPTIONS = ["ttlMs", "ifAbsent", ...DELETE_OPTIONS] satisfies (keyof PutOptions)[];
+const LOCK_OPTIONS = ["ttlMs", "holder", "waitMs", "signal"] satisfies (keyof LockOptions)[];
 
 /** A condition on a key. With `hex`, its strings are hexadecimal digits. */
 export type KeyCheck = { key: Data; hex?: boolean } & (
@@ -85,11 +90,13 @@ export class Keys {
 
   /** Sets a key, and returns its new revision. */
   async put(key: Data, value: Data, options: PutOptions = {}): Promise<bigint> {
+    checkOptions(options, PUT_OPTIONS);
     return this.#requests.put(key, value, headersOf(options), options);
   }
 
   /** Deletes a key, and returns whether it existed. */
   async delete(key: Data, options: DeleteOptions = {}): Promise<boolean> {
+    checkOptions(options, DELETE_OPTIONS);
     return this.#requests.delete(key, headersOf(options), options);
   }
 
@@ -111,6 +118,7 @@ export class Keys {
 
   /** Makes a transaction. It throws a `RejectedError` as `put` and `add` do. */
   async transact(operations: KeyOperations, options: WriteOptions = {}): Promise<KeyCommit> {
+    checkOptions(options, WRITE_OPTIONS);
     // A node refuses the members that it does not know, such as a misspelt `conditions`.
     const { conditions = [], writes = [], reads = [], ...unknown } = operations;
     const items = {
@@ -154,6 +162,8 @@ export class Keys {
    * @throws `NotFinalError` after a timeout or an abort. The lock may then stay taken for its lifetime.
    */
   async lock(key: Data, options: LockOptions): Promise<Lock> {
+    if (options?.ttlMs === undefined) refuse("a lock needs the option `ttlMs`");
+    checkOptions(options, LOCK_OPTIONS);
     return acquire(this.#requests, key, options);
   }
 }

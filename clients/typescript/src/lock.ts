@@ -146,7 +146,7 @@ export class Lock {
 }
 
 export async function acquire(requests: KeyRequests, key: Data, options: LockOptions): Promise<Lock> {
-  const { ttlMs = NaN, holder = "", waitMs = Infinity, signal } = options;
+  const { ttlMs, holder = "", waitMs = Infinity, signal } = options;
   const claim = { key: bytesOf("key", key), value: `${holder} ${crypto.randomUUID()}`.trimStart(), ttlMs };
   const deadline = performance.now() + waitMs;
   for (;;) {

@@ -42,7 +42,11 @@ test("a mistake with keys is refused, and nothing is sent", async (t) => {
     () => keys.add("k", 0.5),
     () => keys.add("k", 1, { idempotencyKey: "" }),
     () => keys.transact({ writes: [{ key: "k", put: "v", ttlMs: NaN }] }),
-    () => keys.lock("k", {} as never),
+    () => keys.lock("k", undefined as never),
+    () => keys.lock("k", { ttlMs: 1_000, wait: 1 } as never),
+    () => keys.put("k", "v", { ttl: 1 } as never),
+    () => keys.delete("k", { ifAbsent: true } as never),
+    () => keys.add("k", 1, { ifRevision: 1n } as never),
   ]) {
     await assert.rejects(call, RefusedError, String(call));
   }
