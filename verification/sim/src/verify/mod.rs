@@ -94,13 +94,7 @@ pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
     let parts: Vec<SubHistory<'_>> = alone.chain(joint).collect();
     let (initial, is_sure) = match initial(registers) {
         Ok(found) => found,
-        // It may be wrong for any initial values.
-        Err(unclear) => match check_in_rounds(&parts, &RegisterState::any(), should_stop) {
-            Ok(_) => return Verdict::Unclear(unclear),
-            Err(bad) => {
-                return counterexample(registers, &parts[bad.index], &RegisterState::any(), bad.at, should_stop);
-            }
-        },
+        Err(unclear) => return unless_always_bad(registers, &parts, Verdict::Unclear(unclear), should_stop),
     };
     match check_in_rounds(&parts, &initial, should_stop) {
         Ok(_) if !parts.iter().any(SubHistory::has_read) => Verdict::NothingRead,
@@ -111,10 +105,23 @@ pub fn check(registers: &Registers, should_stop: ShouldStop<'_>) -> Verdict {
         Err(BadPart { index, at }) => {
             let other = if is_sure { None } else { other_initial(registers, &parts[index], &initial, should_stop) };
             match other {
-                Some(unclear) => Verdict::Unclear(unclear),
+                Some(verdict) => unless_always_bad(registers, &parts, verdict, should_stop),
                 None => counterexample(registers, &parts[index], &initial, at, should_stop),
             }
         }
+    }
+}
+
+/// The verdict on a history whose initial values are in doubt, unless a part of it is wrong whatever they were.
+fn unless_always_bad(
+    registers: &Registers,
+    parts: &[SubHistory<'_>],
+    verdict: Verdict,
+    should_stop: ShouldStop<'_>,
+) -> Verdict {
+    match check_in_rounds(parts, &RegisterState::any(), should_stop) {
+        Ok(_) => verdict,
+        Err(BadPart { index, at }) => counterexample(registers, &parts[index], &RegisterState::any(), at, should_stop),
     }
 }
 
@@ -237,38 +244,45 @@ fn initial(registers: &Registers) -> Result<(RegisterState, bool), String> {
     Ok(found.map_or_else(|| (state.clone(), false), |(value, ..)| (RegisterState::Known(value.clone()), true)))
 }
 
-/// Whether operations that are wrong would be correct if the key had begun with a value other than the usual one, of
-/// which the history has no write.
+/// The verdict on operations that are wrong with the usual initial value, unless they are so with every value that an
+/// early read has returned.
+///
+/// That includes the value of a failed write. To read it is a violation only if the key did not begin with it, and the
+/// history cannot tell. No violation passes this way: the verdict is never `Good`, and with `--initial` the search is
+/// exact. And once a write has replaced the initial value, a read of the failed one is `Bad` without a doubt.
 fn other_initial(
     registers: &Registers,
     part: &SubHistory<'_>,
     usual: &RegisterState,
     should_stop: ShouldStop<'_>,
-) -> Option<String> {
-    let (key, Initial::Usual { tried, .. }) = (part.about.strip_prefix("key ").unwrap_or_default(), &registers.initial)
-    else {
-        return None;
-    };
+) -> Option<Verdict> {
+    let (Initial::Usual { tried, .. }, RegisterState::Known(usual)) = (&registers.initial, usual) else { return None };
     // It may be read until a write has ended.
     let writes =
         part.operations.iter().filter(|operation| operation.steps.iter().any(|(_, step)| step.written().is_some()));
     let end = writes.filter_map(|operation| operation.returned).min().unwrap_or(u64::MAX);
     let early = part.operations.iter().filter(|operation| operation.call < end);
     let found: BTreeSet<&Arc<str>> = early.filter_map(|operation| operation.steps.first()?.1.observes()).collect();
-    let failed = tried.get(key).map(|tried| &tried.failed);
-    let mut possible = found.into_iter().filter(|value| failed.is_none_or(|failed| !failed.contains(*value)));
-    let value = possible.find(|value| {
-        let initial = RegisterState::Known((*value).clone());
-        linear::check(part.operations, &initial, &mut Budget::new(FIRST_ROUND, should_stop)) == SearchResult::Good
-    })?;
-    let RegisterState::Known(usual) = usual else { return None };
-    let value = display_value(value);
-    let usual = display_value(usual);
-    let about = if part.about.is_empty() { "the register" } else { &part.about };
-    Some(format!(
-        "bad if {about} held `{usual}` before the first operation, and good if it held `{value}`: say which, with \
-         `--initial {value}` or `--initial {usual}`"
-    ))
+    for value in found.into_iter().filter(|value| *value != usual) {
+        match check_in_rounds(std::slice::from_ref(part), &RegisterState::Known(value.clone()), should_stop) {
+            Err(_) => continue,
+            Ok(undecided) if !undecided.is_empty() => {
+                return Some(Verdict::Undecided { keys: vec![part.about.clone()] });
+            }
+            Ok(_) => {}
+        }
+        let key = part.about.strip_prefix("key ").unwrap_or_default();
+        let has_failed = tried.get(key).is_some_and(|tried| tried.failed.contains(value));
+        let warning = if has_failed { ", which is also the value of a failed write" } else { "" };
+        let value = display_value(value);
+        let usual = display_value(usual);
+        let about = if part.about.is_empty() { "the register" } else { &part.about };
+        return Some(Verdict::Unclear(format!(
+            "bad if {about} held `{usual}` before the first operation, and good if it held `{value}`{warning}: say \
+             which, with `--initial {value}` or `--initial {usual}`"
+        )));
+    }
+    None
 }
 
 fn display_value(value: &str) -> String {

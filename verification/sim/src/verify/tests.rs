@@ -334,7 +334,39 @@ fn the_value_of_an_operation_that_failed_may_be_its_error() {
         expect(&[before, &unknown, "read | nil | ok | 1", "read | nil | ok | 3"], "good");
         expect(&[before, &unknown, "read | nil | ok | 3", "read | nil | ok | 1"], "bad: 5 7");
     }
-    expect(&["write | 3 | fail | :full", "read | nil | ok | 3"], "bad: 3");
+}
+
+#[test]
+fn the_value_of_a_failed_write_may_be_the_initial_one() {
+    let fails = "write | 3 | fail | :full";
+    let reads = "read | nil | ok | 3";
+    let unclear = "unclear: bad if the register held `nil` before the first operation, and good if it held `3`, which \
+                   is also the value of a failed write";
+    expect(&[fails, reads], unclear);
+    expect(&["cas | [1 3] | fail | nil", "cas | [3 4] | ok | true", "read | nil | ok | 4"], unclear);
+    expect(&["append | 3 | fail | nil", "read | nil | ok | [3]"], "unclear: ");
+    let text = one_by_one(&[fails, reads]);
+    assert_eq!(verdict(&text, Some("3")), "good");
+    assert_eq!(verdict(&text, Some("nil")), "bad: 3");
+
+    // Here the history shows that the initial value is another one, or is gone.
+    expect(&["read | nil | ok | nil", fails, reads], "bad: ");
+    expect(&[fails, "read | nil | ok | nil", reads], "bad: ");
+    expect(&[fails, reads, "read | nil | ok | nil"], "bad: ");
+    expect(&[fails, reads, "write | 4 | ok | 4", reads], "bad: ");
+    // The doubt about one key does not hide the stale read of another.
+    let doubtful = ["write | [1 3] | fail | nil", "read | [1 nil] | ok | [1 3]"];
+    let stale = ["write | [2 5] | ok | true", "write | [2 6] | ok | true", "read | [2 nil] | ok | [2 5]"];
+    expect(&[&doubtful[..], &stale[..]].concat(), "bad: 7 9");
+}
+
+#[test]
+fn another_initial_value_gets_as_long_a_search_as_the_usual_one() {
+    let mut lines = vec!["write | 3 | fail | :full", "read | nil | ok | 3"];
+    // Each write takes one step of the search.
+    lines.extend(std::iter::repeat_n("write | 4 | ok | 4", FIRST_ROUND as usize + 1));
+    let found = verdict(&one_by_one(&lines), None);
+    assert!(found.starts_with("unclear: "), "{found}");
 }
 
 #[test]
