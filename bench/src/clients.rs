@@ -381,6 +381,7 @@ async fn pay(
         latency,
         counts,
         observed: None,
+        committed_txn: None,
         violation: None,
     })
 }

@@ -314,7 +314,15 @@ mod tests {
         let mut counts = OutcomeCounts::default();
         count(&mut counts);
         let kind = OperationKind::Transfer;
-        CompletedOperation { kind, groups: 1, latency: Duration::ZERO, counts, observed: None, violation: None }
+        CompletedOperation {
+            kind,
+            groups: 1,
+            latency: Duration::ZERO,
+            counts,
+            observed: None,
+            committed_txn: None,
+            violation: None,
+        }
     }
 
     fn committed(count: u64) -> CompletedOperation {

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use drachma_protocol::ids::TxnId;
 use drachma_workload::Observation;
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +152,8 @@ pub struct CompletedOperation {
     pub counts: OutcomeCounts,
     /// The operation and its result, if it only concerned accounts.
     pub observed: Option<Observation>,
+    /// Its identity, if it is a transaction that has committed and whose outcome is stored.
+    pub committed_txn: Option<TxnId>,
     /// Why its result is wrong, if it is.
     pub violation: Option<WorkloadError>,
 }

@@ -120,7 +120,15 @@ impl WorkloadDriver {
         generator.on_result(&observed);
         let is_snapshot = matches!(observed.answer, Answer::Snapshot(_));
         let violation = is_snapshot.then(|| self.workload.check_accounts(&observed.accounts()).err()).flatten();
-        Some(CompletedOperation { kind, groups, latency, counts, observed: Some(observed), violation })
+        Some(CompletedOperation {
+            kind,
+            groups,
+            latency,
+            counts,
+            observed: Some(observed),
+            committed_txn: None,
+            violation,
+        })
     }
 
     async fn job(
@@ -159,8 +167,14 @@ impl WorkloadDriver {
             }
             _ => None,
         };
+        let committed_txn = match (&job, &result) {
+            (Job::Transact(transaction), JobResult::Replies(_)) if !transaction.is_unrecorded => {
+                Some(transaction.txn(&self.map))
+            }
+            _ => None,
+        };
         generator.on_result(&result);
-        Some(CompletedOperation { kind, groups, latency, counts, observed: None, violation })
+        Some(CompletedOperation { kind, groups, latency, counts, observed: None, committed_txn, violation })
     }
 
     /// Sends an operation. It changes `counts` only once it has the result.

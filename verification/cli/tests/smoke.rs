@@ -51,6 +51,20 @@ fn the_suggested_script_passes_on_real_processes_outside_the_repository() {
     }
 }
 
+#[cfg(not(feature = "planted"))]
+#[test]
+fn the_audit_looks_up_the_transactions_of_a_workload_without_transfers() {
+    let scratch = tempfile::tempdir().unwrap();
+    write_stalling_script(scratch.path());
+    let script = "proves = 'p'\nworkload = 'smallbank'\nlength = '3s'";
+    std::fs::write(scratch.path().join("s.toml"), script).unwrap();
+    let output = bash(scratch.path(), "drachma chaos run s.toml --config c.toml --seed 1");
+    let report = String::from_utf8_lossy(&output.stdout);
+    let audit = report.lines().find(|line| line.contains(" audit: ")).unwrap_or_default();
+    let is_checked = audit.starts_with("PASS") && audit.contains("committed transaction");
+    assert!(is_checked && !audit.contains("transfer"), "{}{report}", String::from_utf8_lossy(&output.stderr));
+}
+
 /// A script on one node, which is paused as soon as a write has committed.
 fn write_stalling_script(directory: &Path) {
     let cluster = "node = [{ id = 'n1' }]\ngroup = [{ id = 'g1', nodes = ['n1'] }]\n\

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Recorder};
+use drachma_protocol::ids::TxnId;
 use drachma_protocol::model::{Outcome, Transfer};
 use drachma_protocol::rng::Rng;
 use drachma_sim::script::Script;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
+use super::audit::Acknowledged;
 use super::measurements::Measurements;
 use drachma_bench::driver::{CompletedOperation, WorkloadDriver, WorkloadError};
 
@@ -36,6 +38,7 @@ pub(super) struct Observations {
     pub(super) measurements: Measurements,
     /// Every transfer, with its outcome if known.
     pub(super) transfers: Vec<(Transfer, Option<Outcome>)>,
+    committed_txns: Vec<TxnId>,
     pub(super) violations: Vec<WorkloadError>,
 }
 
@@ -78,6 +81,15 @@ impl Load {
     /// The number of `committed` responses to clients.
     pub(super) fn committed(&self) -> u64 {
         self.observations().measurements.counts.committed
+    }
+
+    pub(super) fn acknowledged(&self) -> Acknowledged {
+        let observations = self.observations();
+        let committed = observations.transfers.iter().filter(|(_, outcome)| *outcome == Some(Outcome::Committed));
+        Acknowledged {
+            transfers: committed.map(|(transfer, _)| *transfer).collect(),
+            transactions: observations.committed_txns.clone(),
+        }
     }
 
     /// The time when the clients started.
@@ -127,6 +139,7 @@ impl LoadState {
             observations.measurements.record(self.began.elapsed(), operation.latency, &operation.counts);
         }
         observations.violations.extend(operation.violation);
+        observations.committed_txns.extend(operation.committed_txn);
         let transfers = operation.observed.iter().flat_map(Observation::transfers);
         observations.transfers.extend(transfers.map(|(transfer, outcome)| (*transfer, outcome)));
     }

@@ -10,6 +10,7 @@
 //!
 //! Both produce [`measurements`] and a [`report`], which [`page`] renders as HTML.
 
+mod audit;
 mod commands;
 mod controls;
 mod effects;

@@ -8,7 +8,6 @@ use drachma_admin::count;
 use drachma_bench::http::HttpEndpoints;
 use drachma_client::{Client, Recorder};
 use drachma_config::TlsMode;
-use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
 use drachma_sim::script::{Director, DirectorView, Timeline, Verb};
 use drachma_sim::verify::clients;
@@ -25,13 +24,13 @@ use super::post_run_checks::PostRunChecks;
 use super::report::{CheckStatus, Environment, Event, Fault, Report, TestedCluster, Verdict};
 use super::shop::Shop;
 use super::topology::TopologyChanges;
-use super::{ChaosPlan, interrupt, linearizability};
+use super::{ChaosPlan, audit, interrupt, linearizability};
 use drachma::cli::exit::{Exit, Failure};
 use drachma::cli::output;
 use drachma::cli::output::cannot_write;
 use drachma::cli::progress::Progress;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
-use drachma_admin::audit::{self, OpeningBalances};
+use drachma_admin::audit::OpeningBalances;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long nodes may take to start and to elect leaders.
@@ -304,33 +303,8 @@ impl<'a> ChaosRun<'a> {
             workload.map(|()| format!("the invariants of the {} workload hold", self.plan.script.workload.as_str())),
         );
         let settings = &self.plan.settings;
-        let opening = Some(OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() });
-        let committed: Vec<_> = self
-            .load
-            .observations()
-            .transfers
-            .iter()
-            .filter(|(_, outcome)| *outcome == Some(Outcome::Committed))
-            .map(|(transfer, _)| *transfer)
-            .collect();
-        let report = audit::audit(&self.client, opening, committed.into_iter(), RECOVERY_TIMEOUT).await;
-        let state = match report.verdict {
-            audit::AuditVerdict::Clean => CheckStatus::Pass,
-            audit::AuditVerdict::Incomplete => CheckStatus::Undecided,
-            audit::AuditVerdict::Violated => CheckStatus::Fail,
-        };
-        let text = if report.findings.is_empty() {
-            format!(
-                "{} {}, money is conserved, {} {} present",
-                count(report.replicas, "replica"),
-                if report.replicas == 1 { "is consistent" } else { "agree" },
-                count(report.acknowledged, "committed transfer"),
-                if report.acknowledged == 1 { "is" } else { "are" }
-            )
-        } else {
-            report.findings.join("; ")
-        };
-        vec![workload, Verdict { checker: "audit", state, text }]
+        let opening = OpeningBalances { accounts: settings.accounts(), balance: settings.initial_balance() };
+        vec![workload, audit::check(&self.client, opening, self.load.acknowledged(), RECOVERY_TIMEOUT).await]
     }
 
     /// `ending` is the result of [`Self::run_and_check`], or `None` after Ctrl-C.
