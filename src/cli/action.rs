@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use super::exit::Outcome;
 use super::globals::Globals;
-use super::{Context, rights};
+use super::{Context, rights, waiting};
 
 /// A command whose arguments have been checked.
 pub(crate) enum Action {
@@ -21,7 +21,15 @@ impl Action {
 
     pub(crate) fn connected(needs: Requires, run: impl AsyncFnOnce(&Context, &Globals) -> Outcome + 'static) -> Action {
         let body: Body = Box::new(move |context, globals| Box::pin(async move { run(context, globals).await }));
-        Action::Connected(ConnectedAction { needs, body })
+        Action::Connected(ConnectedAction { needs, waits_for_cluster: false, body })
+    }
+
+    /// Lets a connected command wait until a node responds, if it follows the cluster until it is interrupted.
+    pub(crate) fn waiting_for_cluster(self, waits_for_cluster: bool) -> Action {
+        match self {
+            Action::Connected(action) => Action::Connected(ConnectedAction { waits_for_cluster, ..action }),
+            standalone => standalone,
+        }
     }
 }
 
@@ -38,10 +46,18 @@ type Body = Box<dyn for<'a> FnOnce(&'a Context, &'a Globals) -> Pin<Box<dyn Futu
 /// A command that waits for its connection.
 pub(crate) struct ConnectedAction {
     needs: Requires,
+    waits_for_cluster: bool,
     body: Body,
 }
 
 impl ConnectedAction {
+    /// Runs the command on a connection of its own.
+    pub(crate) async fn connect_and_run(self, globals: &Globals) -> Outcome {
+        let context =
+            if self.waits_for_cluster { waiting::connect(globals).await? } else { Context::connect(globals).await? };
+        self.run(&context, globals).await
+    }
+
     /// Checks what the command needs, and runs it.
     pub(crate) async fn run(self, context: &Context, globals: &Globals) -> Outcome {
         if matches!(self.needs, Requires::Operator) {

@@ -38,6 +38,7 @@ pub mod text;
 pub mod users;
 pub(crate) mod verdict;
 pub mod version;
+pub(crate) mod waiting;
 pub(crate) mod watch;
 
 pub use context::{

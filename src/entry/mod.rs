@@ -5,7 +5,7 @@ mod init;
 use std::process::ExitCode;
 
 use crate::cli::action::Action;
-use crate::cli::{parsing, run_connected};
+use crate::cli::{block_on, parsing};
 use crate::commands::node::NodeArgs;
 use crate::program::{Cli, Command, Task, renamed};
 use crate::{run, shell};
@@ -32,9 +32,7 @@ pub fn main() -> ExitCode {
         Task::Run(args) => run::run(&args, &globals),
         Task::Shell(args) => shell::shell(&args, &globals),
         Task::Action(Action::Standalone(run)) => run(&globals),
-        Task::Action(Action::Connected(action)) => {
-            run_connected(&globals, async |context| action.run(context, &globals).await)
-        }
+        Task::Action(Action::Connected(action)) => block_on(action.connect_and_run(&globals)),
     });
     let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
     drachma_node::logging::flush();

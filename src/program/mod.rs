@@ -190,7 +190,9 @@ impl Command {
             Command::Ledger(command) => command.action()?,
             Command::Changes(args) => args.action()?,
             Command::Kv(command) => {
+                let is_watch = matches!(command, kv::KeyCommand::Watch(_));
                 Action::connected(Requires::Nothing, async move |context, _| kv::keys(context, &command).await)
+                    .waiting_for_cluster(is_watch)
             }
             Command::Status(args) => Action::connected(Requires::Operator, async move |context, _| {
                 status::status(context, args.actors).await

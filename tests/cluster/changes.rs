@@ -4,12 +4,13 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::mpsc::{Receiver, channel};
 
 use drachma_client::{ChangeCursor, ChangeFilter, Changes, ClusterId, GroupId, Status};
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;
 use serde_json::Value;
 
 use crate::support::load::{assert_no_errors, start_patient_load};
-use crate::support::{KillOnDrop, TIMEOUT, TestCluster, configuration, text, transfer};
+use crate::support::{KillOnDrop, TIMEOUT, TestCluster, configuration, text, transfer, wait_until};
 
 /// The lines of a pipe, as they come.
 fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
@@ -103,6 +104,45 @@ fn every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
     reading_ahead_gives_the_same_rows(&cluster);
     a_closed_pipe_ends_it_quietly(&cluster);
     it_waits_for_a_group_that_is_down(&mut cluster, &whole[opening..]);
+}
+
+#[test]
+fn commands_that_keep_running_wait_for_the_cluster_at_their_start() {
+    let mut cluster = TestCluster::start("waiting-at-start", &configuration(3, &[&[1, 2, 3], &[1, 2, 3]]));
+    cluster.run_cli(0, "ledger define EUR --scale 2");
+    cluster.run_cli(0, "backup saved --create");
+    drachma_tls::files::write(&cluster.scratch.0.join("secret"), &format!("whsec_{}", "A".repeat(32))).unwrap();
+    cluster.local.kill_all(&cluster.nodes()).unwrap();
+
+    let webhook = "changes webhook --url http://127.0.0.1:1 --secret-file secret --cursor-file cursor --ledger EUR";
+    let mut commands = [webhook, "backup saved --follow", "changes --follow --ledger EUR", "kv watch"].map(|line| {
+        let mut process = KillOnDrop(cluster.spawn(&format!("{line} --timeout 1s")));
+        let remarks = lines(process.0.stderr.take().unwrap());
+        (process, remarks)
+    });
+    let await_remark = |remarks: &Receiver<String>, part: &str| {
+        wait_until(part, || remarks.try_iter().any(|remark| remark.contains(part)));
+    };
+    for (_, remarks) in &commands {
+        await_remark(remarks, "Waiting for the cluster: no node responded");
+    }
+    // One node accepts connections, but no group has a leader.
+    cluster.local.start(NodeId(1)).unwrap();
+    for (_, remarks) in &commands {
+        let waits_for_group = |remark: String| remark.contains("aiting for") && !remark.contains("no node responded");
+        wait_until("the command waits for a group", || remarks.try_iter().any(waits_for_group));
+    }
+
+    cluster.start_all();
+    let [(_, webhook), (backup, _), (changes, _), (_, watch)] = &mut commands;
+    await_remark(webhook, "Delivering the events");
+    await_remark(watch, "watching for changes");
+    lines(changes.0.stdout.take().unwrap()).recv_timeout(TIMEOUT).unwrap();
+    let objects = || std::fs::read_dir(cluster.scratch.0.join("saved/changes")).unwrap().count();
+    let before = objects();
+    cluster.run_cli(0, "ledger define USD --scale 2");
+    wait_until("the backup grows", || objects() > before || backup.0.try_wait().unwrap().is_some());
+    assert!(commands.iter_mut().all(|(process, _)| process.0.try_wait().unwrap().is_none()));
 }
 
 #[test]

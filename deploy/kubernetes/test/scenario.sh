@@ -267,7 +267,7 @@ k delete pvc --all --wait=false
 # The admin pod goes too, so that only the values know the cluster's id.
 k delete pods --all
 shop resume
-# The sender of webhooks exits as long as there is no cluster.
+# The nodes are not ready as long as there is no cluster.
 change --wait=false
 for node in n{1..6}; do
   eventually "$node waits" prints "$node has no data, and waits" k exec "drachma-$node-0" -- drachma-ready

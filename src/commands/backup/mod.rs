@@ -11,8 +11,8 @@ use std::time::SystemTime;
 use clap::{Args, Subcommand};
 use drachma_admin::count;
 use drachma_backup::{Backup, BackupActivity, BackupAge, KnownUsers, VerificationReport, moment};
-use drachma_client::ChangeCursor;
 use drachma_client::books::Amount;
+use drachma_client::{ChangeCursor, ChangesError};
 use drachma_formats::bytes::to_hex;
 use drachma_ledger::backup::chain::FIRST_TIMESTAMP;
 use drachma_node::signals::StopSignals;
@@ -29,7 +29,8 @@ use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::{metrics_page, serve_metrics};
 use crate::cli::output::{self, Cell, Format};
-use crate::cli::{Context, block_on, run_connected};
+use crate::cli::waiting::ClusterWait;
+use crate::cli::{Context, block_on, waiting};
 
 /// Words that are more likely a guess at a subcommand than the name of a new directory.
 const GUESSED_COMMANDS: [&str; 16] = [
@@ -104,9 +105,11 @@ pub(crate) fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
         // Under a supervisor, this would begin a new backup whenever the location looks empty.
         (None, Some(url)) if args.create && args.follow => Err(Failure::usage("--create cannot be used with --follow")
             .hint(format!("run `drachma backup {url} --create` once, and then start --follow without it"))),
-        (None, Some(url)) => {
-            run_connected(globals, async |context| context.explaining_refusal(write(url, &args, context)).await)
-        }
+        (None, Some(url)) => block_on(async {
+            let context =
+                if args.follow { waiting::connect(globals).await? } else { Context::connect(globals).await? };
+            context.explaining_refusal(write(url, &args, &context)).await
+        }),
         (Some(BackupCommand::Restore(args)), None) if !has_write_options => restore::restore(args, globals),
         (Some(BackupCommand::Recover(args)), None) if !has_write_options => recover::recover(args, globals),
         (Some(BackupCommand::Verify { url, covers, old_key, max_age }), None) if !has_write_options => {
@@ -159,7 +162,18 @@ async fn open_for_writing(url: &str, args: &BackupArgs, context: &Context) -> Re
     if args.create {
         return Ok(Backup::create(&context.client, url, args.key.as_deref()).await?);
     }
-    Backup::resume(&context.client, url, args.key.as_deref()).await.map_err(|error| match error {
+    let mut wait = ClusterWait::default();
+    let resumed = loop {
+        match Backup::resume(&context.client, url, args.key.as_deref()).await {
+            // An error of the store still ends the command, because it usually means wrong credentials.
+            Err(error @ drachma_backup::Error::Changes(ChangesError::Waiting(_))) if args.follow => {
+                context.require_accepted()?;
+                wait.pause_after(error.into()).await?;
+            }
+            resumed => break resumed,
+        }
+    };
+    resumed.map_err(|error| match error {
         drachma_backup::Error::NoBackup(_) => Failure::from(error).hint(
             "if there was one, check the location and its mount, and find out what has deleted it. To begin a new \
              backup, run the command once with --create instead of any --follow",
@@ -273,6 +287,10 @@ fn print(
     let mut rows = Vec::new();
     for (number, sums) in ledgers {
         let definition = definitions.get(number);
+        // Every cluster has reserved accounts in ledger 1, even if it never uses that ledger.
+        if definition.is_none() && sums.accounts == 0 && sums.posted == Some(0) && sums.pending == Some(0) {
+            continue;
+        }
         let ledger = definition.map_or_else(|| Cell::text(number), |definition| Cell::text(&definition.name));
         let scale = definition.map_or(0, |definition| definition.scale);
         let amount = |sum: Option<u128>| {

@@ -23,7 +23,7 @@ use crate::cli::action::{Action, Requires};
 use crate::cli::backups::warn_if_stale;
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::output::{self, Format};
-use crate::cli::{Context, block_on};
+use crate::cli::{Context, block_on, waiting};
 
 /// The arguments of `drachma changes`.
 #[derive(Args, Debug)]
@@ -112,9 +112,11 @@ impl ChangesArgs {
             return Ok(Action::standalone(move |globals| webhook::webhook(&args, globals)));
         }
         self.selection.check().map_err(Failure::usage)?;
+        let follows = self.follow;
         Ok(match self.backup.clone() {
             Some(url) => Action::standalone(move |globals| block_on(of_backup(&url, &self, globals.output))),
-            None => Action::connected(Requires::Nothing, async move |context, _| changes(context, &self).await),
+            None => Action::connected(Requires::Nothing, async move |context, _| changes(context, &self).await)
+                .waiting_for_cluster(follows),
         })
     }
 
@@ -131,7 +133,10 @@ impl Selection {
     pub(super) async fn resolve(&self, context: &Context) -> Result<ChangeFilter, Failure> {
         match &self.ledger.ledger {
             Some(LedgerRef::Number(number)) => self.filter(Some(*number)),
-            Some(name) => self.filter(Some(context.books.ledger(name, Some(context.timeout)).await?.number)),
+            Some(name) => {
+                let look_up = async || context.books.ledger(name, Some(context.timeout)).await;
+                self.filter(Some(waiting::read(context, look_up).await?.number))
+            }
             None => self.filter(None),
         }
     }
@@ -263,8 +268,9 @@ impl WaitReporter {
                 }
             },
             StartPosition::Before(given) => {
-                let date =
-                    context.books.instant(selection.ledger.ledger.as_ref(), given, Some(context.timeout)).await?;
+                let ledger = selection.ledger.ledger.as_ref();
+                let look_up = async || context.books.instant(ledger, given, Some(context.timeout)).await;
+                let date = waiting::read(context, look_up).await?;
                 Ok(ChangeCursor::before(context.client.cluster(), past(date).map_err(Failure::usage)?))
             }
             StartPosition::Now => loop {

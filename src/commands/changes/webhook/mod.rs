@@ -32,7 +32,7 @@ use super::{Selection, StartPosition, WaitReporter, parse_start};
 use crate::cli::exit::{Exit, Failure, Outcome};
 use crate::cli::globals::Globals;
 use crate::cli::metrics::serve_metrics;
-use crate::cli::{Context, block_on, output, rights, run_connected};
+use crate::cli::{Context, block_on, output, rights, waiting};
 
 /// The pause before a failed request to the cluster is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -85,11 +85,11 @@ pub(crate) struct WebhookArgs {
     metrics: Option<SocketAddr>,
 }
 
-/// Runs `drachma changes webhook` until a signal stops it.
+/// Runs `drachma changes webhook` until a signal stops it. It waits for a cluster that is down.
 ///
 /// # Errors
 /// Exit status 2 if a file or the cursor is unusable; 1 if the user may not read, a change is unreadable, or
-/// `--resend` leaves events; 3 if the cluster does not respond at the start.
+/// `--resend` leaves events.
 pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     args.selection.check().map_err(Failure::usage)?;
     if args.request_timeout.is_zero() {
@@ -105,7 +105,7 @@ pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
     }
     let file = CursorFile::open(&args.cursor_file)?;
     let set_aside = SetAside::open(&args.cursor_file)?;
-    run_connected(globals, async move |context| {
+    block_on(async {
         let (activity, shown) = watch::channel(Activity::new(&set_aside));
         let began = SystemTime::now();
         if let Some(address) = args.metrics {
@@ -113,9 +113,13 @@ pub(crate) fn webhook(args: &WebhookArgs, globals: &Globals) -> Outcome {
         }
         let mut stop = StopSignals::new()?;
         let mut sender = Sender { args, receiver: Arc::new(receiver), file, set_aside, activity };
+        let work = async {
+            let context = waiting::connect(globals).await?;
+            context.explaining_refusal(run(&context, &mut sender)).await
+        };
         let outcome = tokio::select! {
             () = stop.wait() => Ok(Exit::Done),
-            outcome = context.explaining_refusal(run(context, &mut sender)) => outcome,
+            outcome = work => outcome,
         };
         sender.file.sync().and(outcome)
     })
