@@ -11,7 +11,8 @@ use super::export::{file_format, print_as};
 use super::report::check_balanced;
 use super::source::SourceArgs;
 use crate::cli::Context;
-use crate::cli::exit::Outcome;
+use crate::cli::accounts::NUMBERED_LEDGER;
+use crate::cli::exit::{Failure, Outcome};
 use crate::cli::output::{self, Cell, Format};
 
 /// A trial balance must agree with the reports of its date.
@@ -33,9 +34,9 @@ pub(crate) struct TrialBalanceArgs {
 /// Shows the sums of a ledger's accounts by code, at one moment. With `--backup` it needs no `context`.
 ///
 /// # Errors
-/// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
+/// Exit status 1 if debits and credits differ, 2 if there is no ledger to show, 3 if a group does not respond in time.
 pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
-    let ledger = args.ledger.clone().unwrap_or(LedgerRef::Number(1));
+    let ledger = args.ledger.clone().unwrap_or(LedgerRef::Number(NUMBERED_LEDGER));
     let as_of = args.source.as_of(context, Some(&ledger), DEFAULT_DATES).await?;
     let found = match (context, as_of) {
         (Some(context), AsOf::Cursor(None)) => context.books.trial_balance(&ledger, Some(context.timeout)).await?,
@@ -43,6 +44,13 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
             args.source.input.read(context, as_of, async |source| source.trial_balance(&ledger).await).await?
         }
     };
+    // The zeros of an unused ledger would pass for proof that the real books balance.
+    if args.ledger.is_none() && found.ledger.name.is_none() && found.total.accounts == 0 {
+        let list = if context.is_some() { "ledger list" } else { "backup verify" };
+        return Err(Failure::usage("name a ledger with --ledger, because the default, ledger 1, is not in use")
+            .hint(format!("`drachma {list}` shows the ledgers")));
+    }
+    let shown = found.ledger.name.as_ref().map_or_else(|| found.ledger.number.to_string(), ToString::to_string);
     let outcome = check_balanced(found.total.balance);
     match (args.format, format) {
         (Some(file_format), _) => print_as(file_format, table(&found))?,
@@ -55,7 +63,7 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
         AsOf::Cursor(_) => {}
     }
     if args.ledger.is_none() && format == Format::Table {
-        output::remark("This is ledger 1 only; choose another with --ledger");
+        output::remark(format!("This is ledger {shown} only; choose another with --ledger"));
     }
     outcome
 }
