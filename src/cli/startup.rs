@@ -1,5 +1,6 @@
 //! Starts a local cluster and waits until it serves, and names the nodes that it cannot stop.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, ClientError};
@@ -17,9 +18,8 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_DATE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A cluster that was created without TLS has no access list, so with TLS its nodes admit no user.
-const UNREACHABLE_HINT: &str = "see the nodes' logs. If you have just added [tls] to an existing cluster, follow \
-    docs/operations/security.md#migrating-from-plain-connections";
+/// How often a wait for the nodes checks that they still run.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts all nodes, and waits until they are ready and every group has a leader.
 pub(crate) async fn bring_up(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
@@ -32,14 +32,16 @@ async fn start_and_wait(cluster: &mut LocalCluster, timeout: Duration) -> Result
     let remaining = || deadline.saturating_duration_since(Instant::now());
     let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
     cluster.start_all()?;
-    for node in cluster.local_nodes() {
-        cluster.wait_ready(node, remaining()).await?;
-    }
+    cluster.wait_all_ready(&cluster.local_nodes(), remaining()).await?;
     require_operator(cluster, remaining()).await?;
     for &group in &groups {
-        if !cluster.wait_leaders(&[group], remaining()).await {
-            let logs = cluster.data().join("*.log");
-            return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
+        while !cluster.wait_leaders(&[group], remaining().min(EXIT_CHECK_INTERVAL)).await {
+            cluster.require_no_fatal_exit()?;
+            if remaining().is_zero() {
+                let logs = cluster.data().join("*.log");
+                let message = format!("{group} has elected no leader in time; see {}", logs.display());
+                return Err(Failure::unavailable(message));
+            }
         }
     }
     if !cluster.wait_placement(None, remaining()).await {
@@ -100,12 +102,28 @@ impl ClockSurvey {
 
 /// Fails if the nodes accept no client, or the identity may not watch them. Either would otherwise look like a group
 /// without a leader.
-pub(crate) async fn require_operator(cluster: &LocalCluster, timeout: Duration) -> Result<(), Failure> {
-    match Client::connect(cluster.client_options(Some(timeout))).await {
+pub(crate) async fn require_operator(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), Failure> {
+    if cluster.lacks_access_list() {
+        return Err(Failure::usage(
+            "the cluster was created without TLS, so it has no access list, and admits no users",
+        )
+        .hint(
+            "start it with `mode = \"off\"` under [tls], and follow \
+                 docs/operations/security.md#migrating-from-plain-connections",
+        ));
+    }
+    let mut connecting = pin!(Client::connect(cluster.client_options(Some(timeout))));
+    let connected = loop {
+        match tokio::time::timeout(EXIT_CHECK_INTERVAL, &mut connecting).await {
+            Ok(connected) => break connected,
+            Err(_) => cluster.require_no_fatal_exit()?,
+        }
+    };
+    match connected {
         Ok(client) => rights::require_operator_of(&client, timeout).await,
         Err(error @ ClientError::Identity(_)) => Err(Failure::usage(error)
             .hint("`drachma access cert user owner` renews owner.pem; --identity names another file")),
-        Err(error @ ClientError::Unreachable(_)) => Err(Failure::unavailable(error).hint(UNREACHABLE_HINT)),
+        Err(error @ ClientError::Unreachable(_)) => Err(Failure::unavailable(error).hint("see the nodes' logs")),
         Err(ClientError::Waiting(_) | ClientError::Protocol(_)) => Ok(()),
     }
 }
@@ -119,4 +137,24 @@ pub(crate) fn require_stopped(cluster: &LocalCluster, unmanaged: &[NodeId]) -> R
             "stop each where it was started, or with SIGTERM; {} has the process id of {first}",
             lock.display()
         )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::block_on;
+    use crate::local::temporary_directory;
+    use crate::local::tests::scripted;
+
+    #[test]
+    fn a_node_that_ends_is_reported_without_waiting_for_the_others() {
+        // Either only n2 ends, while the others are never ready; or all end after they were ready.
+        for start in ["[ $3 = n2 ] || exec sleep 1000", "echo ready $3"] {
+            let scratch = temporary_directory().unwrap();
+            let mut cluster = scripted(&scratch, &format!("{start}; echo disk full >&2"));
+            cluster.format_all().unwrap();
+            let failure = block_on(bring_up(&mut cluster, READY_TIMEOUT)).unwrap_err();
+            assert!(failure.message.ends_with("did not start: disk full"), "{failure}");
+        }
+    }
 }

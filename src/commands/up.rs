@@ -142,7 +142,7 @@ pub(crate) fn up(args: UpArgs, globals: &Globals) -> Outcome {
 fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome {
     let nodes = &args.join;
     let zone = args.zone.as_deref();
-    block_on(async { Ok(cluster.add_nodes_in(zone, nodes, globals.timeout.unwrap_or(READY_TIMEOUT)).await?) })?;
+    block_on(async { Ok(cluster.add_nodes(zone, nodes, globals.timeout.unwrap_or(READY_TIMEOUT)).await?) })?;
     let row = |node: &NodeId| {
         vec![Cell::text(node), Cell::maybe(cluster.settings().node_address(*node)), Cell::text("joined")]
     };

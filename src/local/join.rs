@@ -26,21 +26,13 @@ impl LocalCluster {
         nodes.filter(|node| data::is_local(&self.settings, &self.data, *node)).collect()
     }
 
-    /// Starts new nodes that join the running cluster, without any group. Waits until they serve requests, and every
-    /// running node knows them. Nodes that have joined before are only started. See [`LocalCluster::start`] about the
-    /// thread.
+    /// Starts new nodes that join the running cluster in this zone, without any group. Waits until they serve requests,
+    /// and every running node knows them. Nodes that have joined before are only started. See [`LocalCluster::start`]
+    /// about the thread.
     ///
     /// # Errors
     /// If the cluster refuses one, no node is running, or this takes longer than `timeout`.
-    pub async fn add_nodes(&mut self, nodes: &[NodeId], timeout: Duration) -> Result<(), LocalError> {
-        self.add_nodes_in(None, nodes, timeout).await
-    }
-
-    /// As [`LocalCluster::add_nodes`], with a zone for all of them.
-    ///
-    /// # Errors
-    /// As [`LocalCluster::add_nodes`].
-    pub async fn add_nodes_in(
+    pub async fn add_nodes(
         &mut self,
         zone: Option<&str>,
         nodes: &[NodeId],

@@ -16,7 +16,7 @@ mod process;
 mod state;
 mod temporary;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub mod tls;
 mod watch;
 
@@ -30,6 +30,7 @@ use drachma_config::Settings;
 use drachma_node::storage::private;
 use drachma_protocol::ids::NodeId;
 use rustix::process::Signal;
+use tokio::task::JoinSet;
 
 use ports::Ports;
 use process::{Process, SpawnOptions, StartupState};
@@ -74,7 +75,7 @@ pub enum LocalError {
     /// A file or process operation failed.
     #[error("{what}: {error}")]
     Io { what: String, error: std::io::Error },
-    /// A node ended before it was ready, or did not become ready in time.
+    /// A node ended at its start, or did not become ready in time.
     #[error("{node} did not start: {message}")]
     NotStarted {
         node: NodeId,
@@ -406,25 +407,58 @@ impl LocalCluster {
     /// # Errors
     /// If it was not started, ends before (with its last output), or takes longer than `timeout`.
     pub async fn wait_ready(&mut self, node: NodeId, timeout: Duration) -> Result<(), LocalError> {
-        let failed = |message: String| Err(LocalError::NotStarted { node, message });
-        let Some(process) = self.processes.get_mut(&node) else { return failed("it was not started".to_owned()) };
-        let mut startup = process.startup.clone();
-        let changed = startup.wait_for(|startup| *startup != StartupState::Starting);
-        // A closed channel means that the process was found and not started here, so it was ready before.
-        let reached =
-            tokio::time::timeout(timeout, changed).await.map(|seen| seen.map_or(StartupState::Ready, |seen| *seen));
-        let from = self.log_starts.get(&node).copied().unwrap_or(0);
-        match reached {
-            Ok(StartupState::Ready) => Ok(()),
-            Ok(_) => {
-                process.wait(Duration::from_secs(1));
-                failed(process::log_tail(&self.data, node, from))
-            }
-            Err(_) => {
-                let seconds = timeout.as_secs_f64();
-                let log_tail = process::log_tail(&self.data, node, from);
-                failed(format!("not ready after {seconds:.1} s\n{log_tail}"))
-            }
+        self.wait_all_ready(&[node], timeout).await
+    }
+
+    /// Waits for several nodes at once, so that a slow one does not delay the report of one that has ended.
+    ///
+    /// # Errors
+    /// The first one of [`LocalCluster::wait_ready`].
+    pub async fn wait_all_ready(&mut self, nodes: &[NodeId], timeout: Duration) -> Result<(), LocalError> {
+        let mut waits = JoinSet::new();
+        for &node in nodes {
+            let Some(process) = self.processes.get(&node) else {
+                return Err(LocalError::NotStarted { node, message: "it was not started".to_owned() });
+            };
+            let mut startup = process.startup.clone();
+            waits.spawn(async move {
+                let changed = startup.wait_for(|startup| *startup != StartupState::Starting);
+                let state = match tokio::time::timeout(timeout, changed).await {
+                    Ok(Ok(state)) => *state,
+                    // A closed channel means that the process was found and not started here, so it was ready before.
+                    Ok(Err(_)) => StartupState::Ready,
+                    Err(_) => StartupState::Starting,
+                };
+                (node, state)
+            });
+        }
+        while let Some(ended) = waits.join_next().await {
+            let (node, state) = ended.expect("waiting does not panic");
+            let message = match state {
+                StartupState::Ready => continue,
+                StartupState::Ended => {
+                    if let Some(process) = self.processes.get_mut(&node) {
+                        process.wait(Duration::from_secs(1));
+                    }
+                    self.log_tail(node)
+                }
+                StartupState::Starting => {
+                    format!("not ready after {:.1} s\n{}", timeout.as_secs_f64(), self.log_tail(node))
+                }
+            };
+            return Err(LocalError::NotStarted { node, message });
+        }
+        Ok(())
+    }
+
+    /// Checks that none of these nodes has ended by itself, which it may do soon after it was ready.
+    ///
+    /// # Errors
+    /// If one that was started here has, with its last output.
+    pub(crate) fn require_no_exit(&mut self, nodes: &[NodeId]) -> Result<(), LocalError> {
+        match nodes.iter().find(|node| self.exit_status(**node).is_some()) {
+            Some(&node) => Err(LocalError::NotStarted { node, message: self.log_tail(node) }),
+            None => Ok(()),
         }
     }
 

@@ -27,7 +27,7 @@ fn script(scratch: &TempDir, body: &str) -> PathBuf {
 }
 
 /// A cluster whose nodes run the script.
-fn scripted(scratch: &TempDir, body: &str) -> LocalCluster {
+pub(crate) fn scripted(scratch: &TempDir, body: &str) -> LocalCluster {
     let options = LocalOptions { executable: Some(script(scratch, body)), ..LocalOptions::embedded() };
     LocalCluster::create(Settings::sample(), scratch.path().join("data"), options).unwrap()
 }

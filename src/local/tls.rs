@@ -7,7 +7,7 @@ use drachma_client::{Identity, Options};
 use drachma_config::{Settings, TlsMode};
 use drachma_node::storage::{self, StoredAccess};
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{AccessText, Directory, Domain, FileError};
+use drachma_tls::{AccessRules, AccessText, Directory, Domain, FileError};
 
 use super::{LocalCluster, LocalError, data};
 
@@ -93,6 +93,22 @@ impl LocalCluster {
         };
         users.revoke_denied(&denials.collect())?;
         drachma_tls::files::write(&file, users.text())
+    }
+
+    /// Whether the nodes can never admit this process, because the cluster was created without TLS and has not been
+    /// given an access list since. False if that cannot be told from this machine.
+    pub(crate) fn lacks_access_list(&self) -> bool {
+        let never_had_list = |node: &NodeId| {
+            let directory = data::directory(&self.data, *node);
+            storage::cluster_map(&directory, self.settings.cluster_id(), *node).is_ok_and(|map| map.access.is_none())
+                && storage::stored_access(&directory).is_ok_and(|stored| stored.list.is_none())
+        };
+        let sources = self.settings.cluster_map().access_sources();
+        self.settings.tls_mode() != TlsMode::Off
+            && self.identity() != Identity::None
+            && !sources.is_empty()
+            && sources.iter().all(never_had_list)
+            && self.tls().read_access().is_ok_and(|file| AccessRules::new(file.into()).rescuers().is_empty())
     }
 
     /// Creates the certificates that the cluster lacks, and the owner's token if it serves HTTP.

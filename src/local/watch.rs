@@ -28,9 +28,7 @@ impl LocalCluster {
         self.format_all()?;
         self.start_all()?;
         let nodes: Vec<NodeId> = self.settings().nodes().iter().map(|node| node.id).collect();
-        for node in nodes {
-            self.wait_ready(node, timeout).await?;
-        }
+        self.wait_all_ready(&nodes, timeout).await?;
         let groups: Vec<GroupId> = self.settings().groups().iter().map(|group| group.id).collect();
         if self.wait_leaders(&groups, timeout).await {
             self.wait_placement(None, timeout).await;
@@ -119,6 +117,18 @@ impl LocalCluster {
         };
         let running = self.running();
         Quorum::new(nodes.len()).is_quorum(nodes.iter().filter(|node| running.contains(node)).count())
+    }
+
+    /// Checks that no group has lost its majority to a node that has ended by itself. Waiting for a leader would then
+    /// be in vain.
+    pub(crate) fn require_no_fatal_exit(&mut self) -> Result<(), LocalError> {
+        let groups: Vec<GroupFact> = self.settings().cluster_map().data_groups().cloned().collect();
+        for fact in groups {
+            if !self.has_majority(fact.group) {
+                self.require_no_exit(&fact.voters)?;
+            }
+        }
+        Ok(())
     }
 
     async fn chosen_by_leader(&mut self, group: GroupId) -> Option<Slot> {

@@ -186,10 +186,7 @@ impl RunCluster {
         let Some(local) = &mut self.local else { return Ok(()) };
         let missing: Vec<NodeId> = nodes.iter().copied().filter(|node| !local.is_running(*node)).collect();
         missing.iter().try_for_each(|node| local.start(*node))?;
-        for node in missing {
-            local.wait_ready(node, START_TIMEOUT).await?;
-        }
-        Ok(())
+        Ok(local.wait_all_ready(&missing, START_TIMEOUT).await?)
     }
 
     async fn wait_leaders(&mut self, groups: &[GroupId]) -> Result<(), Failure> {

@@ -71,7 +71,7 @@ fn run(cluster: &TestCluster, line: &str) -> String {
 
 fn add_node(cluster: &mut TestCluster, node: NodeId) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(cluster.local.add_nodes(&[node], TIMEOUT)).unwrap();
+    runtime.block_on(cluster.local.add_nodes(None, &[node], TIMEOUT)).unwrap();
 }
 
 /// The incarnation with which a node votes in a group.

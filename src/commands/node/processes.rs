@@ -164,9 +164,7 @@ fn launch(cluster: &mut LocalCluster, args: &TargetArgs) -> Result<Vec<NodeId>, 
 }
 
 async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
-    for node in nodes {
-        cluster.wait_ready(*node, READY_TIMEOUT).await?;
-    }
+    cluster.wait_all_ready(nodes, READY_TIMEOUT).await?;
     let deadline = Instant::now() + globals.timeout.unwrap_or(CATCH_UP_TIMEOUT);
     let mut rows = Vec::new();
     let mut exit = Exit::Done;
@@ -184,6 +182,7 @@ async fn catch_up(cluster: &mut LocalCluster, nodes: &[NodeId], globals: &Global
         rows.push(vec![Cell::text(node), Cell::text(state)]);
     }
     if exit == Exit::Unavailable {
+        cluster.require_no_exit(nodes)?;
         startup::require_operator(cluster, CATCH_UP_TIMEOUT).await.map_err(|failure| Failure {
             message: format!("started {}, but cannot watch the progress: {}", output::list(nodes), failure.message),
             ..failure
