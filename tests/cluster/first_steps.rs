@@ -2,12 +2,12 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use drachma::local::{DirectoryLock, ports};
 use serde_json::Value;
 
-use crate::support::{ScratchDir, command, text};
+use crate::support::{BINARY, ScratchDir, command, text};
 
 /// A directory in which a user runs commands. Its nodes stop when this is dropped.
 struct UserDirectory(ScratchDir);
@@ -109,7 +109,8 @@ fn the_example_in_the_help_works_beside_another_cluster() {
 
 #[test]
 fn a_node_without_data_lists_the_commands_that_start_it() {
-    let scratch = ScratchDir::new("by-hand");
+    let workdir = UserDirectory::new("by-hand");
+    let scratch = &workdir.0;
     let (_ports, port) = row_of_ports(2);
     let node = format!("[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:{port}\"\n");
     scratch.file("cluster.toml", &(node + "[[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n[tls]\n"));
@@ -121,13 +122,24 @@ fn a_node_without_data_lists_the_commands_that_start_it() {
     let steps: Vec<Vec<&str>> = steps.map(|step| step.split(' ').collect()).collect();
     let [certificates, start, init] = steps.as_slice() else { panic!("{advice}") };
     assert!(scratch.run(certificates).status.success());
-    let node = command(&scratch.0, start).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let http = format!("127.0.0.1:{}", port + 1);
+    let start = [start.as_slice(), &["--http", &http]].concat();
+    let node = command(&scratch.0, &start).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let mut node = crate::support::KillOnDrop(node);
     let output = scratch.run(init);
     assert!(output.status.success(), "{output:?}");
     let mut ready = String::new();
     BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut ready).unwrap();
     assert_eq!(ready, format!("ready n1 127.0.0.1:{port}\n"));
+
+    // The tutorial's next command creates the token that its HTTP examples use.
+    let mut tutorial = include_str!("../../docs/tutorial.md").lines();
+    let line = tutorial.find(|line| line.contains("access token create")).expect("the command for a token");
+    let mut shell = Command::new("bash");
+    shell.args(["-c", &format!("drachma() {{ \"$0\" \"$@\" --timeout 30s; }}; {line}"), BINARY]);
+    let output = shell.current_dir(&scratch.0).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(workdir.get(port + 1, "/v1/whoami").contains(r#""owner""#));
 }
 
 #[test]
@@ -226,9 +238,39 @@ fn a_cluster_without_tls_says_what_it_lacks_and_how_to_add_it() {
     assert!(workdir.assert_prints("up --detach --port 0").contains("No HTTP API, console or users"));
     workdir.assert_prints("down");
 
-    // The command waits for its whole timeout, because an access list might still arrive.
     workdir.0.file("cluster.toml", &format!("[tls]\n{nodes}"));
-    workdir.0.refused(&["up", "--detach", "--timeout", "10s"], 3, &["#migrating-from-plain-connections"]);
+    workdir.refuses("up --detach", 2, "has no access list");
+
+    // The advice works.
+    workdir.0.file("cluster.toml", &format!("[tls]\nmode = 'off'\n{nodes}"));
+    for line in ["up --detach", "access apply data/tls/access.toml", "down"] {
+        workdir.assert_prints(line);
+    }
+    workdir.0.file("cluster.toml", &format!("[tls]\n{nodes}"));
+    workdir.assert_prints("up --detach");
+}
+
+#[test]
+fn ledger_1_is_only_shown_if_it_is_in_use() {
+    let workdir = UserDirectory::new("unused-ledger");
+    workdir.0.file("cluster.toml", "[[node]]\nid = 'n1'\n[[group]]\nid = 'g1'\nnodes = ['n1']");
+    let ledgers_in_backup = || {
+        let verified: Value = serde_json::from_str(&workdir.assert_prints("backup verify copy --output json")).unwrap();
+        verified["ledgers"].as_array().unwrap().iter().map(|sums| sums["ledger"].clone()).collect::<Vec<_>>()
+    };
+    for line in ["up --detach --port 0", "ledger define EUR --scale 2", "backup copy --create"] {
+        workdir.assert_prints(line);
+    }
+    assert_eq!(ledgers_in_backup(), ["EUR"]);
+    let trial_balances = ["ledger trial-balance", "ledger trial-balance --backup copy"];
+    for line in trial_balances {
+        workdir.refuses(line, 2, "name a ledger with --ledger");
+    }
+
+    for line in ["account create 7", "backup copy"].into_iter().chain(trial_balances) {
+        workdir.assert_prints(line);
+    }
+    assert_eq!(ledgers_in_backup(), ["1", "EUR"]);
 }
 
 #[test]
@@ -266,7 +308,7 @@ fn the_usual_mistakes_say_what_to_do() {
     assert!(verified.lines().any(|line| line.starts_with("GBP") && line.ends_with("0.00")), "{verified}");
     workdir.refuses("ledger trial-balance --backup copy --ledger eur", 2, "did you mean EUR?");
     workdir.refuses("changes --backup copy --ledger eur", 1, "did you mean EUR?");
-    assert!(text(&workdir.0.run(&UserDirectory::words("ledger trial-balance")).stderr).contains("ledger 1 only"));
+    assert!(text(&workdir.0.run(&UserDirectory::words("ledger trial-balance")).stderr).contains("ledger demo only"));
 
     // With an identity, and without one.
     for workdir in [&workdir, &UserDirectory::new("elsewhere")] {

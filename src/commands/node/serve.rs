@@ -32,7 +32,8 @@ pub(crate) const FIRST_START: &str = "\
   drachma node --id n1
   drachma cluster init
 Repeat the second command for every other node, each in its own terminal. It is the same after a restart, on an empty \
-disk and for a new node: a node without data asks its peers, or those of --endpoints, and joins their cluster.";
+disk and for a new node: a node without data asks its peers, or those of --endpoints, and joins their cluster. \
+For HTTP, start a node with --http, and get a token from `drachma access token create owner`.";
 
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]
