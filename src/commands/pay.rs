@@ -1,9 +1,10 @@
 //! `drachma pay`: a payment with names and decimal amounts.
 
 use clap::Args;
-use drachma_client::books::{AccountRef, Amount, Hold, LedgerName, Leg, Payment, Quantity};
+use drachma_client::books::{AccountRef, Amount, Check, Hold, LedgerName, Leg, Payment, Quantity};
 use drachma_formats::literals::read;
-use drachma_formats::units;
+use drachma_formats::{bytes, units};
+use drachma_protocol::model::KeyCondition;
 
 use crate::cli::accounts::ledger_name;
 use crate::cli::action::Action;
@@ -38,6 +39,9 @@ pub(crate) struct PayArgs {
     /// Pay even if the debit account lacks the money or is frozen; needs the permission force
     #[arg(long, conflicts_with = "hold")]
     force: bool,
+    /// Only if this key has this value, such as a lock that you hold; may be repeated
+    #[arg(long = "if", num_args = 2, value_names = ["KEY", "VALUE"], allow_negative_numbers = true)]
+    expected: Vec<String>,
     /// Your own transfer type, such as 10 for top-ups
     #[arg(long, default_value_t = 1, value_parser = read::<u16>)]
     code: u16,
@@ -57,9 +61,15 @@ impl PayArgs {
             (None, None, true) => Quantity::Sweep,
             _ => return Err(Failure::usage("a payment has one of an amount, --up-to and --sweep")),
         };
+        let mut conditions = Vec::new();
+        for [key, value] in self.expected.as_chunks().0 {
+            let key = bytes::key(key).map_err(Failure::usage)?;
+            let value = bytes::value_of(value.as_str()).map_err(Failure::usage)?;
+            conditions.push(Check::Is(KeyCondition { key, value: Some(value) }));
+        }
         let PayArgs { from: Sources { first, fallbacks }, to, ledger, record, hold, force, code, .. } = self;
         let transfer = Leg { ledger: ledger.into(), from: first, fallbacks, to, amount, code, force };
-        record.action(Payment { transfers: vec![transfer], hold, ..Payment::default() })
+        record.action(Payment { transfers: vec![transfer], hold, conditions, ..Payment::default() })
     }
 }
 

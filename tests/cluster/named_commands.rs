@@ -221,6 +221,13 @@ fn looks_up_and_cancels(cluster: &TestCluster) {
     assert_prints(cluster, 0, &format!("txn show {uuid}"), json!([{"id": uuid, "outcome": "committed"}]));
     cluster.assert_cli(2, &format!("txn cancel {uuid}"), "may be an id or a name");
     cluster.run_cli(1, &format!("txn cancel --name {uuid}"));
+    for line in [format!("txn show --id {uuid}"), format!("txn cancel --id {uuid} --key k")] {
+        cluster.assert_cli(1, &line, &format!("a transaction with the name {uuid} has committed"));
+    }
+    cluster.run_cli(0, "kv put lock mine");
+    let locked = "pay bank fees 0.00 --ledger EUR --if lock";
+    assert_prints(cluster, 1, &format!("{locked} yours --name deposed"), json!([{"code": "condition"}]));
+    assert_prints(cluster, 0, &format!("{locked} mine --name holder"), json!([{"outcome": "committed"}]));
     cluster.assert_cli(1, "txn show b1", "txn show --id b1");
     cluster.assert_cli(0, "log all --txn top-up", "Commit>");
 }

@@ -67,8 +67,8 @@ pub(crate) struct TxnSelectorArgs {
     #[arg(long, value_parser = name_argument, allow_hyphen_values = true, group = "transaction")]
     name: Option<TxnName>,
     /// Instead of a name, the id of a request of `drachma transfer` or `drachma kv`
-    #[arg(long, value_parser = read::<TransferId>, group = "transaction")]
-    id: Option<TransferId>,
+    #[arg(long, value_parser = given_id, group = "transaction")]
+    id: Option<GivenId>,
     /// The account that the id belongs to, which is the debit account of a transfer
     #[arg(long, value_parser = read::<AccountId>, conflicts_with_all = ["word", "name", "key"])]
     account: Option<AccountId>,
@@ -77,9 +77,41 @@ pub(crate) struct TxnSelectorArgs {
     key: Option<Key>,
 }
 
+/// The argument of `--id`.
+#[derive(Clone, Debug)]
+struct GivenId {
+    id: TransferId,
+    /// The same text as a name, if it is as long as a UUID. HTTP returns a name as `id`, so users confuse the two.
+    name: Option<TxnName>,
+}
+
+fn given_id(text: &str) -> Result<GivenId, String> {
+    const UUID_DIGITS: usize = 32;
+    Ok(GivenId {
+        id: read(text).map_err(|error| error.to_string())?,
+        name: name_argument(text).ok().filter(|_| text.len() >= UUID_DIGITS),
+    })
+}
+
+impl GivenId {
+    /// Whether a transaction with this text as its name has committed. If so, it prints a warning.
+    async fn warn_of_name(&self, context: &Context) -> bool {
+        let Some(name) = &self.name else { return false };
+        let found = context.books.get(name, Some(context.timeout)).await;
+        let has_committed = found.is_ok_and(|details| Status::from(details.receipt.outcome) == Status::Committed);
+        if has_committed {
+            output::remark(format!(
+                "warning: --id does not take names, and a transaction with the name {name} has committed. \
+                 `drachma txn show --name {name}` shows it"
+            ));
+        }
+        has_committed
+    }
+}
+
 enum TxnSelector {
     Name(TxnName),
-    Id(TransferId, Option<IdOwner>),
+    Id(GivenId, Option<IdOwner>),
 }
 
 impl TxnSelectorArgs {
@@ -93,8 +125,13 @@ impl TxnSelectorArgs {
         let selected = self.selected()?;
         Ok(Action::connected(Requires::Nothing, async move |context, _| match selected {
             TxnSelector::Name(name) => show(context, &name).await,
-            TxnSelector::Id(id, Some(owner)) => by_id::show(context, id, &owner).await,
-            TxnSelector::Id(id, None) => by_id::search(context, id).await,
+            TxnSelector::Id(given, owner) => {
+                given.warn_of_name(context).await;
+                match owner {
+                    Some(owner) => by_id::show(context, given.id, &owner).await,
+                    None => by_id::search(context, given.id).await,
+                }
+            }
         }))
     }
 
@@ -108,11 +145,14 @@ impl TxnSelectorArgs {
             TxnSelector::Name(name) => {
                 Ok(Action::connected(Requires::Nothing, async move |context, _| cancel(context, &name).await))
             }
-            TxnSelector::Id(id, Some(owner)) => Ok(Action::connected(Requires::Nothing, async move |context, _| {
-                by_id::cancel(context, id, &owner).await
+            TxnSelector::Id(given, Some(owner)) => Ok(Action::connected(Requires::Nothing, async move |context, _| {
+                let exit = by_id::cancel(context, given.id, &owner).await?;
+                // After a status of 0, a user who meant the name would pay again.
+                Ok(if given.warn_of_name(context).await { Exit::Failed } else { exit })
             })),
-            TxnSelector::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key")
-                .hint("add --account with the debit account, or --key with the first key")),
+            TxnSelector::Id(_, None) => Err(Failure::usage("an id belongs to an account or a key").hint(
+                "add --account with the debit account, or --key with the first key; for an idempotency key, use --name",
+            )),
         }
     }
 }
