@@ -5,10 +5,50 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use clap::builder::Resettable;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::exit::Failure;
 use super::output::{self, Format};
+
+/// A subcommand that users know from other systems, such as Redis.
+struct ForeignCommand {
+    parent: &'static str,
+    names: &'static [&'static str],
+    /// What to type instead.
+    ours: &'static str,
+}
+
+const FOREIGN_COMMANDS: &[ForeignCommand] = &[
+    ForeignCommand { parent: "kv", names: &["set"], ours: "put" },
+    ForeignCommand { parent: "kv", names: &["setnx", "lock"], ours: "put --if-absent" },
+    ForeignCommand { parent: "kv", names: &["setex", "expire", "lease"], ours: "put --ttl" },
+    ForeignCommand { parent: "kv", names: &["mset", "txn"], ours: "mput" },
+    ForeignCommand { parent: "kv", names: &["incr", "incrby", "decr", "decrby"], ours: "add" },
+    ForeignCommand { parent: "kv", names: &["exists", "ttl"], ours: "get" },
+    ForeignCommand { parent: "kv", names: &["keys", "ls"], ours: "list" },
+    ForeignCommand { parent: "kv", names: &["rm", "delete", "unlink"], ours: "del" },
+    ForeignCommand { parent: "txn", names: &["refund"], ours: "reverse" },
+];
+
+/// Parses a command line. For a foreign subcommand, the error suggests ours: by its spelling alone, `decr` would
+/// suggest `del`.
+pub(crate) fn matches(
+    command: &mut clap::Command,
+    words: impl IntoIterator<Item = impl Into<OsString>>,
+) -> Result<clap::ArgMatches, clap::Error> {
+    let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+    command.try_get_matches_from_mut(&words).map_err(|mut error| {
+        if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+            && let Some(foreign) = FOREIGN_COMMANDS.iter().find(|foreign| {
+                foreign.names.contains(&name.to_lowercase().as_str())
+                    && words.windows(2).any(|pair| pair == [foreign.parent, name])
+            })
+        {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(foreign.ours.to_owned()));
+        }
+        error
+    })
+}
 
 /// Reads the command line of a program. Empty environment variables are ignored.
 ///
@@ -16,7 +56,7 @@ use super::output::{self, Format};
 /// Wrong usage, or help.
 pub fn parse<P: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<P, clap::Error> {
     let mut command = without_empty_variables(P::command());
-    let matches = command.try_get_matches_from_mut(words)?;
+    let matches = matches(&mut command, words)?;
     P::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 

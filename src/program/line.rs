@@ -9,6 +9,7 @@ use clap::{CommandFactory, FromArgMatches, Subcommand};
 use super::help::GroupedHelp;
 use super::{Cli, Command};
 use crate::cli::globals::Globals;
+use crate::cli::parsing;
 
 /// The meaning of a shell line.
 #[derive(Debug)]
@@ -48,7 +49,7 @@ pub(crate) fn parse_line(
     words: &[String],
     defaults: &Globals,
 ) -> Result<ParsedLine, clap::Error> {
-    let matches = grammar.clone().try_get_matches_from(words)?;
+    let matches = parsing::matches(&mut grammar.clone(), words)?;
     let name = matches.subcommand_name().ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))?;
     if !Command::has_subcommand(name) {
         return Ok(ParsedLine::Builtin(name.to_owned()));

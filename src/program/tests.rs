@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::scripts::Deadline;
 use super::*;
-use crate::cli::parsing::wants_json;
+use crate::cli::parsing::{parse, wants_json};
 use drachma_protocol::model::Reason;
 
 /// Parses a line, and checks it as far as that needs no cluster.
@@ -267,6 +267,16 @@ fn every_reason_is_documented() {
         let is_there = include_str!("../../docs/reference/errors.md").contains(&format!("`{reason}`"));
         assert!(is_there, "docs/reference/errors.md does not mention `{reason}`");
     }
+}
+
+#[test]
+fn a_command_of_redis_suggests_the_one_with_the_same_meaning() {
+    let error = |line: &str| {
+        parse::<Cli>(["drachma"].into_iter().chain(line.split(' ')).map(OsString::from)).unwrap_err().to_string()
+    };
+    assert!(error("kv decr n").contains("exists: 'add'"));
+    assert!(error("kv SET a 1").contains("exists: 'put'"));
+    assert!(!error("account set a").contains("'put'"));
 }
 
 #[test]

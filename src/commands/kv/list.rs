@@ -161,7 +161,7 @@ pub(super) async fn list(context: &Context, args: &ListArgs) -> Outcome {
         output::remark(format!("The list is incomplete; continue with --from {}", cursor(next)));
     } else if held.found.rows.is_empty() {
         let is_prefix = !args.hex_keys && args.to.is_none() && args.page.from.is_none();
-        if let Some(hint) = pattern_hint(&start).filter(|_| is_prefix) {
+        if let Some(hint) = pattern_hint(&start, "list").filter(|_| is_prefix) {
             return Err(Failure::usage(format!("no keys begin with {}", output::printable_bytes(&start))).hint(hint));
         }
         args.explain_empty(&start);

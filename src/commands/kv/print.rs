@@ -5,7 +5,7 @@ use std::io;
 use drachma_formats::bytes::to_hex;
 use drachma_formats::date;
 use drachma_formats::json::Freshness;
-use drachma_http::json::responses::KeyValue;
+use drachma_http::json::keys::KeyValue;
 use drachma_protocol::model::{Key, KeyEntry, Revision};
 use serde::Serialize;
 
@@ -120,12 +120,12 @@ pub(super) fn revision_and_expiry(entry: &KeyEntry) -> String {
     format!("revision {}{}", entry.revision, expiry.unwrap_or_default())
 }
 
-/// A hint for a key or prefix that has matched nothing, if it looks like a pattern of Redis.
-pub(super) fn pattern_hint(text: &[u8]) -> Option<String> {
+/// A hint for a key or prefix that has matched nothing, if it looks like a pattern of Redis. It suggests `kv COMMAND`.
+pub(super) fn pattern_hint(text: &[u8], command: &str) -> Option<String> {
     let at = text.iter().position(|byte| b"*?[".contains(byte))?;
     let prefix = text::word(&text[..at])?;
     let wildcard = char::from(text[at]);
-    Some(format!("patterns are not supported, so `{wildcard}` stands for itself; try `drachma kv list {prefix}`"))
+    Some(format!("patterns are not supported, so `{wildcard}` stands for itself; try `drachma kv {command} {prefix}`"))
 }
 
 #[cfg(test)]

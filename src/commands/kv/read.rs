@@ -22,7 +22,7 @@ pub(super) async fn get(context: &Context, key: &Key, is_raw: bool, request: &Re
     let read = query(&requests, vec![Operation::Get(key.clone())]).await?;
     let Some(entry) = read.replies.first().and_then(entry_of) else {
         let failure = Failure::failed(format!("key {} does not exist", output::printable_bytes(key.as_bytes())));
-        return Err(Failure { hint: pattern_hint(key.as_bytes()), ..failure });
+        return Err(Failure { hint: pattern_hint(key.as_bytes(), "list"), ..failure });
     };
     // For a table, this prints the age of a read at the level `any`.
     let freshness = requests.freshness(&read);

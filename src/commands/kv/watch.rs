@@ -33,7 +33,7 @@ pub(super) async fn watch(context: &Context, args: &WatchArgs) -> Outcome {
             KeyEvent::Put { key, entry } => Row::new(key, Some(entry)),
             KeyEvent::Deleted { key, revision, has_expired } => Row::deleted(key, *revision, *has_expired),
             KeyEvent::Listed => {
-                if let Some(hint) = pattern_hint(prefix.as_bytes()).filter(|_| is_empty) {
+                if let Some(hint) = pattern_hint(prefix.as_bytes(), "watch").filter(|_| is_empty) {
                     output::remark(format!("warning: {hint}"));
                 }
                 output::remark(if is_empty { "No keys yet; watching for changes" } else { "Watching for changes" });

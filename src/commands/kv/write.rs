@@ -272,6 +272,9 @@ impl WriteCommand {
                     operations.push(Operation::Put(Put::new(bytes::key(key)?, values.read(text, hex)?)));
                 }
             }
+            WriteCommand::Swap { left, right, .. } if left == right => {
+                return Err("`kv swap` takes two different keys".to_owned());
+            }
             WriteCommand::Swap { left, right, .. } => operations.push(Operation::Swap(Swap { left, right })),
         }
         let transaction = Transaction::new(raw::id_or_new(given_id), conditions, operations);
@@ -298,7 +301,7 @@ pub(super) async fn write(context: &Context, command: &WriteCommand) -> Outcome 
             let verdict = Verdict { outcome: "not_found", code: None };
             let row = json::Outcome { verdict, blame: Blame::default(), deleted: Optional(Some(false)), ..row };
             output::print_outcome(context.format, [row])?;
-            if let Some(hint) = pattern_hint(key.as_bytes()) {
+            if let Some(hint) = pattern_hint(key.as_bytes(), "list") {
                 output::remark(format!("warning: {hint}"));
             }
             return Ok(requests.exit(Exit::Done, done.level_met));
@@ -314,8 +317,21 @@ pub(super) async fn write(context: &Context, command: &WriteCommand) -> Outcome 
     let exit = raw::report_transaction(&requests, &transaction, &done, row)?;
     if has_failed_condition {
         explain_conditions(context, &transaction.conditions).await;
+    } else if let Status::Rejected(reason) = status
+        && let Some(cause) = cause_of(reason)
+    {
+        output::remark(format!("Nothing was changed, because {cause}."));
     }
     Ok(exit)
+}
+
+fn cause_of(reason: Reason) -> Option<String> {
+    match reason {
+        Reason::NotANumber => Some("the key's value is not a whole number in decimal digits".to_owned()),
+        Reason::Overflow => Some("the sum would not fit in 64 bits".to_owned()),
+        Reason::TooLarge => Some(format!("the value would have more than {VALUE_LIMIT} bytes")),
+        _ => None,
+    }
 }
 
 /// The reply to a commit's first operation. A late retry gets none, but the key may still be as the commit left it.
