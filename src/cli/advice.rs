@@ -201,7 +201,8 @@ fn members_hint(group: GroupId, result: MembersResult) -> String {
         MembersResult::Busy => &format!("wait for that change, or end it with `drachma group member cancel {group}`"),
         MembersResult::TooMany => "name fewer nodes",
         MembersResult::Even => {
-            "name one node more or less, or allow it with --even; `drachma group member replace` exchanges a node"
+            "name one node more or less, or allow it with --even; to exchange a node of an existing group, use \
+             `drachma group member replace`"
         }
         MembersResult::NoState => {
             "it needs at least one, and may have one witness; `drachma group remove` ends a group"

@@ -16,8 +16,6 @@ use crate::cli::output::{self, Cell, Format};
 const MANY_ACROSS: f64 = 0.2;
 /// If that share rises by this much, the hint suggests a reshard plan.
 const MORE_ACROSS: f64 = 0.05;
-/// A smaller change of throughput is within the error of the estimate.
-const NOTICEABLE_CHANGE: f64 = 0.1;
 
 /// Shows the moves and the capacity afterwards: as the result of a dry run, otherwise as remarks.
 pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &MoveOptions) -> Result<(), Failure> {
@@ -48,7 +46,12 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         output::bytes(routes.values().map(|route| route.bytes).fold(0, u64::saturating_add)),
         format_estimate(forecast.seconds.ceil() as u64)
     ));
-    output::remark(capacity(&forecast, &map.layout));
+    let capacity = capacity(&forecast, &map.layout);
+    if options.dry_run && context.format == Format::Table {
+        output::line(capacity)?;
+    } else {
+        output::remark(capacity);
+    }
     if let moved @ 1.. = map.moved_account_count() {
         output::remark(format!(
             "hint: {moved} moved accounts go with their host shards, which may separate accounts that pay each other. \
@@ -65,7 +68,7 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
     };
     let mut rows = Vec::new();
     for (kind, gain) in &forecast.gains {
-        let times = |factor: f64| Cell::text(format!("{factor:.1} times"));
+        let times = |factor: f64| Cell::text(format!("{:.1} times", rounded(factor)));
         rows.push(vec![
             Cell::text(kind.name),
             times(gain.on_busy_machines),
@@ -100,13 +103,29 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
     text
 }
 
+/// A factor as it is shown. A smaller difference is within the error of the estimate.
+fn rounded(factor: f64) -> f64 {
+    (factor * 10.0).round() / 10.0
+}
+
 /// Says when throughput rises.
 fn verdict(gain: ThroughputGain) -> &'static str {
-    let rises = |factor: f64| factor >= 1.0 + NOTICEABLE_CHANGE;
+    let rises = |factor: f64| rounded(factor) > 1.0;
     match (rises(gain.on_busy_machines), rises(gain.with_idle_cores)) {
         (true, true) => "yes",
         (true, false) => "only on busy machines",
         (false, true) => "only with idle cores",
         (false, false) => "none",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_verdict_agrees_with_the_factors_that_are_shown() {
+        let verdict_of = |on_busy_machines| verdict(ThroughputGain { on_busy_machines, with_idle_cores: 1.2 });
+        assert_eq!([1.04, 1.06, 1.14].map(verdict_of), ["only with idle cores", "yes", "yes"]);
     }
 }
