@@ -57,7 +57,6 @@ type AccountChange struct {
 
 // A page of a list. It may be short or empty before the end.
 type AccountPage struct {
-	// The rows.
 	Data []Account `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
@@ -800,7 +799,6 @@ type Hold struct {
 
 // A page of a list. It may be short or empty before the end.
 type HoldPage struct {
-	// The rows.
 	Data []Hold `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
@@ -887,8 +885,8 @@ type KeyPage struct {
 	Data []KeyValue `json:"data"`
 	// The `cursor` of the next page; null after the last one, and in a watch.
 	Next string `json:"next"`
-	// The `watch` that returns all later changes. A watch has it, and so does the first page of a list, unless its
-	// prefix has a `/` and another group does not respond.
+	// The `watch` that returns all later changes. A watch has it, and so does the first page of a list with
+	// `watchable=true`.
 	Watch string `json:"watch,omitzero"`
 }
 
@@ -935,8 +933,7 @@ type KeyValue struct {
 	// When the key expires, if it does. It may vanish a little later.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	// `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8.
-	Hex bool `json:"hex,omitzero"`
-	// The key.
+	Hex bool   `json:"hex,omitzero"`
 	Key string `json:"key"`
 	// The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater.
 	Revision string `json:"revision,omitzero"`
@@ -986,7 +983,6 @@ type Ledger struct {
 
 // A page of a list. It may be short or empty before the end.
 type LedgerPage struct {
-	// The rows.
 	Data []Ledger `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
@@ -1017,7 +1013,6 @@ type LedgerUpdate struct {
 
 // A page of a list. It may be short or empty before the end.
 type LedgerUpdatePage struct {
-	// The rows.
 	Data []LedgerUpdate `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`
@@ -1148,12 +1143,9 @@ type ReadsRequest struct {
 
 // One consistent snapshot, in the order of the request.
 type ReadsResponse struct {
-	// The accounts.
-	Accounts []Account `json:"accounts"`
-	// The single keys.
-	Keys []KeyValue `json:"keys"`
-	// The ranges.
-	Scans []ScanPage `json:"scans"`
+	Accounts []Account  `json:"accounts"`
+	Keys     []KeyValue `json:"keys"`
+	Scans    []ScanPage `json:"scans"`
 }
 
 // The sums of a ledger in a period, at one moment in all groups. They may exceed 128 bits.
@@ -1251,9 +1243,8 @@ type Statement struct {
 	Closing string `json:"closing"`
 	// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
 	// must be closed.
-	Complete bool `json:"complete"`
-	// The entries.
-	Data []Entry `json:"data"`
+	Complete bool    `json:"complete"`
+	Data     []Entry `json:"data"`
 	// The dates by which entries are selected and ordered: `posted` or `effective`.
 	Dates string `json:"dates"`
 	// The `cursor` for the next page. Only null ends the list.
@@ -1335,7 +1326,6 @@ type Transaction struct {
 
 // A page of a list. It may be short or empty before the end.
 type TransactionPage struct {
-	// The rows.
 	Data []Transaction `json:"data"`
 	// If the request has a period: the dates by which it selects, `posted` or `effective`.
 	Dates string `json:"dates,omitzero"`
@@ -1415,7 +1405,6 @@ type TrialBalance struct {
 
 // A page of a list. It may be short or empty before the end.
 type UpdatePage struct {
-	// The rows.
 	Data []TermsChange `json:"data"`
 	// The `cursor` for the next page. Only null ends the list.
 	Next string `json:"next"`

@@ -55,7 +55,6 @@ export interface AccountChange {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface AccountPage {
-  /** The rows. */
   data: Account[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
@@ -801,7 +800,6 @@ export interface Hold {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface HoldPage {
-  /** The rows. */
   data: Hold[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
@@ -884,8 +882,8 @@ export interface KeyPage {
   /** The `cursor` of the next page; null after the last one, and in a watch. */
   next: string | null;
   /**
-   * The `watch` that returns all later changes. A watch has it, and so does the first page of a list, unless its
-   * prefix has a `/` and another group does not respond.
+   * The `watch` that returns all later changes. A watch has it, and so does the first page of a list with
+   * `watchable=true`.
    */
   watch?: string;
 }
@@ -934,7 +932,6 @@ export interface KeyValue {
   expires_at?: string;
   /** `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8. */
   hex?: boolean;
-  /** The key. */
   key: string;
   /** The revision of the key's last write or deletion: a decimal number of 64 bits. Every later one is greater. */
   revision?: string;
@@ -984,7 +981,6 @@ export interface Ledger {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface LedgerPage {
-  /** The rows. */
   data: Ledger[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
@@ -1017,7 +1013,6 @@ export interface LedgerUpdate {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface LedgerUpdatePage {
-  /** The rows. */
   data: LedgerUpdate[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;
@@ -1130,11 +1125,8 @@ export interface ReadsRequest {
 
 /** One consistent snapshot, in the order of the request. */
 export interface ReadsResponse {
-  /** The accounts. */
   accounts: Account[];
-  /** The single keys. */
   keys: KeyValue[];
-  /** The ranges. */
   scans: ScanPage[];
 }
 
@@ -1237,7 +1229,6 @@ export interface Statement {
    * must be closed.
    */
   complete: boolean;
-  /** The entries. */
   data: Entry[];
   /** The dates by which entries are selected and ordered: `posted` or `effective`. */
   dates: string;
@@ -1324,7 +1315,6 @@ export interface Transaction {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface TransactionPage {
-  /** The rows. */
   data: Transaction[];
   /** If the request has a period: the dates by which it selects, `posted` or `effective`. */
   dates?: string;
@@ -1414,7 +1404,6 @@ export interface TrialBalance {
 
 /** A page of a list. It may be short or empty before the end. */
 export interface UpdatePage {
-  /** The rows. */
   data: TermsChange[];
   /** The `cursor` for the next page. Only null ends the list. */
   next: string | null;

@@ -11,10 +11,9 @@ use serde::Deserialize;
 use super::reports::MAX_REPORT_WAIT_SECS;
 use super::{csv, put_status};
 use crate::call::{Call, CallWith, HandlerResult, Nothing, memory_of_records};
+use crate::json::keys::KeyValue;
 use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
-use crate::json::responses::{
-    Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement, UpdatePage,
-};
+use crate::json::responses::{Account, AccountPage, HoldPage, ReadsResponse, ScanPage, Statement, UpdatePage};
 use crate::json::text::{AccountName, CodeFilter, Cursor, DateOrTime, LedgerId, LedgerName, Limit, Pattern, paging};
 use crate::problem::{Problem, kinds};
 
@@ -114,7 +113,7 @@ pub(crate) async fn get_account(
             Account::from(past).at(at, dates, &calendar)
         }
         None if dates.is_some() => {
-            return Err(kinds::INVALID_REQUEST.because("`dates` needs `at`").in_parameter("dates"));
+            return Err(Problem::invalid("dates", "`dates` needs `at`"));
         }
         None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
     };
@@ -281,7 +280,7 @@ pub(crate) async fn list_entries(CallWith(mut call, params): CallWith<ListEntrie
     };
     if Format::is_csv(format, &call) {
         if cursor.is_some() {
-            return Err(kinds::INVALID_REQUEST.because("a CSV file has no pages").in_parameter("cursor"));
+            return Err(Problem::invalid("cursor", "a CSV file has no pages"));
         }
         let shared = Arc::clone(&call.shared);
         let writing = Box::pin(statement_file(call, &ledger.0, &name.0, period, &calendar));

@@ -106,7 +106,7 @@ pub(crate) async fn get_report(CallWith(mut call, params): CallWith<ReportParams
         (Some(ReportBy::Code), None) => GroupBy::Code,
         (None | Some(ReportBy::Name), depth) => GroupBy::Name(depth.map_or(u8::MAX, |depth| depth.0)),
         (Some(_), Some(_)) => {
-            return Err(kinds::INVALID_REQUEST.because("`depth` needs by=name").in_parameter("depth"));
+            return Err(Problem::invalid("depth", "`depth` needs by=name"));
         }
     };
     let bounds = [&since, &until].map(|date| date.as_ref().map(|date| date.0));

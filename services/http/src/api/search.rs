@@ -9,7 +9,7 @@ use super::accounts::Dates;
 use crate::call::{CallWithRawParams, HandlerResult};
 use crate::json::responses::TransactionPage;
 use crate::json::text::{AccountName, Amount, Cursor, DateOrTime, LedgerId, Limit, Reference, paging};
-use crate::problem::{Problem, kinds};
+use crate::problem::Problem;
 use crate::strict;
 
 /// The outcomes to list; `committed` by default. `rejected` includes cancelled names.
@@ -114,7 +114,7 @@ fn in_parameter(mut error: Error) -> Problem {
 fn take_metadata(pairs: &mut Vec<(String, String)>) -> Result<BTreeMap<String, String>, Problem> {
     let mut metadata = BTreeMap::<String, String>::new();
     for (name, value) in std::mem::take(pairs) {
-        let invalid = |cause: &str| Err(kinds::INVALID_REQUEST.because(cause).in_parameter("metadata"));
+        let invalid = |cause: &str| Err(Problem::invalid("metadata", cause));
         let pair = match name.strip_prefix("metadata[").and_then(|rest| rest.strip_suffix(']')) {
             Some(key) => Some((key, value.as_str())),
             None if name == "metadata" => value.split_once('='),
@@ -140,7 +140,7 @@ impl Search {
             [self.amount, self.min_amount, self.max_amount].map(|bound| bound.map(|amount| amount.0));
         if amount.is_some() && min.or(max).is_some() {
             let cause = "give either `amount`, or `min_amount` and `max_amount`";
-            return Err(kinds::INVALID_REQUEST.because(cause).in_parameter("amount"));
+            return Err(Problem::invalid("amount", cause));
         }
         Ok(TransactionFilter {
             ledger: self.ledger.map(|ledger| ledger.0),

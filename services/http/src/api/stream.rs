@@ -1,6 +1,6 @@
-//! Reads a page of the change stream, for changes, events and watches. The stream arrives in *windows*: all rows between two
-//! timestamps. Each request runs its own reader, so a node keeps no state for a consumer between requests. Only idle
-//! long polls share a reader, their token's [`Tail`](crate::tail::Tail).
+//! Reads a page of the change stream, for changes, events and watches. The stream arrives in *windows*: all rows
+//! between two timestamps. Each request runs its own reader, so a node keeps no state for a consumer between requests.
+//! Only idle long polls share a reader, their token's [`Tail`](crate::tail::Tail).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -222,7 +222,7 @@ impl StreamQuery {
         Ok(ChangeFilter {
             of_ledger: self.of_ledger,
             ledger,
-            account: account.map_err(|cause| kinds::INVALID_REQUEST.because(cause).in_parameter("account"))?,
+            account: account.map_err(|cause| Problem::invalid("account", cause))?,
             code: self.code.as_ref().map(|code| code.0),
             keys: self.keys.clone(),
         })
@@ -241,8 +241,8 @@ fn is_recent(window: &ChangeWindow) -> bool {
     window.is_current || Duration::from_nanos(window.until.0) + CURRENT_FOR >= clock()
 }
 
-/// Reads until the page has its limit of items or `bytes` of rows, the stream stops, or the time or the work of a request is
-/// used up. A long poll ends with its first items.
+/// Reads until the page has its limit of items or `bytes` of rows, the stream stops, or the time or the work of a
+/// request is used up. A long poll ends with its first items.
 async fn fill_page(
     mut changes: Changes,
     call: &Call,
@@ -302,7 +302,7 @@ impl From<ChangesError> for Problem {
             ChangesError::Cursor(CursorError::Diverged(_) | CursorError::Lost) => {
                 kinds::CURSOR_DIVERGED.because(cause).in_parameter("from")
             }
-            ChangesError::Cursor(_) => kinds::INVALID_REQUEST.because(cause).in_parameter("from"),
+            ChangesError::Cursor(_) => Problem::invalid("from", cause),
             ChangesError::KeysTrimmed(_) => kinds::KEYS_TRIMMED.problem().in_parameter("keys"),
             ChangesError::Denied => kinds::DENIED.because(cause),
             ChangesError::Unreadable { .. } => kinds::UNREADABLE_CHANGE.because(cause),

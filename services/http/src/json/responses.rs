@@ -6,7 +6,7 @@ use drachma_client::books::{self, Details, Line, OpenHold, Page, Receipt, Receip
 use drachma_client::{Grant, PendingState, ScanRows};
 use serde::Serialize;
 
-pub use super::keys::KeyValue;
+use super::keys::KeyValue;
 use super::requests::{Freeze, Rule};
 use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
 use crate::problem::{Problem, fragment, kinds};
@@ -18,7 +18,6 @@ macro_rules! pages {
         #[derive(Serialize)]
         #[cfg_attr(test, derive(utoipa::ToSchema))]
         pub(crate) struct $name {
-            /// The rows.
             data: Vec<$item>,
             /// The `cursor` for the next page. Only null ends the list.
             #[cfg_attr(test, schema(value_type = Option<String>, required))]
@@ -45,7 +44,6 @@ pages!(
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct TransactionPage {
-    /// The rows.
     data: Vec<Transaction>,
     /// The `cursor` for the next page. Only null ends the list.
     #[cfg_attr(test, schema(value_type = Option<String>, required))]
@@ -716,7 +714,6 @@ pub struct Statement {
     /// Whether the period has ended and nothing in it is in doubt, so that it never changes. By effective dates, it
     /// must be closed.
     complete: bool,
-    /// The entries.
     data: Vec<Entry>,
     /// The `cursor` for the next page. Only null ends the list.
     #[cfg_attr(test, schema(value_type = Option<String>, required))]
@@ -801,11 +798,8 @@ impl From<books::Entry> for Entry {
 #[derive(Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct ReadsResponse {
-    /// The accounts.
     pub(crate) accounts: Vec<Account>,
-    /// The single keys.
     pub(crate) keys: Vec<KeyValue>,
-    /// The ranges.
     pub(crate) scans: Vec<ScanPage>,
 }
 

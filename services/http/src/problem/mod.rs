@@ -45,7 +45,7 @@ impl ProblemType {
             429 | 500.. => ProblemOutcome::Unknown,
             _ => ProblemOutcome::Refused,
         };
-        Problem(Box::new(Members {
+        let members = Box::new(Members {
             page: format!("/problems/{code}"),
             title,
             status,
@@ -59,7 +59,8 @@ impl ProblemType {
             parameter: None,
             account: None,
             existing: None,
-        }))
+        });
+        Problem { members }
     }
 }
 
@@ -84,7 +85,11 @@ enum ProblemOutcome {
 }
 
 #[derive(Serialize)]
-pub struct Problem(Box<Members>);
+#[serde(transparent)]
+pub struct Problem {
+    /// Boxed, because every handler's result has room for a problem.
+    members: Box<Members>,
+}
 
 /// An error, by RFC 9457.
 #[derive(Serialize)]
@@ -130,33 +135,38 @@ pub(crate) struct Members {
 }
 
 impl Problem {
+    /// A request with an invalid parameter or header of this name.
+    pub(crate) fn invalid(name: &str, cause: impl AsRef<str>) -> Problem {
+        kinds::INVALID_REQUEST.because(cause).in_parameter(name)
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
-        StatusCode::from_u16(self.0.status).expect("kinds have valid statuses")
+        StatusCode::from_u16(self.members.status).expect("kinds have valid statuses")
     }
 
     pub(crate) fn is(&self, kind: &ProblemType) -> bool {
-        self.0.code == kind.code
+        self.members.code == kind.code
     }
 
     /// Replaces the advice for payments with that for keys.
     pub(crate) fn about_keys(mut self) -> Problem {
-        if let Some(cause) = self.0.detail.strip_suffix(kinds::UNAVAILABLE.advice) {
-            self.0.detail = [cause, kinds::KEY_UNAVAILABLE.advice].concat();
+        if let Some(cause) = self.members.detail.strip_suffix(kinds::UNAVAILABLE.advice) {
+            self.members.detail = [cause, kinds::KEY_UNAVAILABLE.advice].concat();
         }
         self
     }
 
     /// Marks a failed write of keys as the outcome of its `Idempotency-Key`.
     pub(crate) fn recorded(mut self) -> Problem {
-        self.0.outcome = ProblemOutcome::Rejected;
-        self.0.is_final = true;
-        self.0.detail += " Another attempt needs a new Idempotency-Key.";
+        self.members.outcome = ProblemOutcome::Rejected;
+        self.members.is_final = true;
+        self.members.detail += " Another attempt needs a new Idempotency-Key.";
         self
     }
 
     /// Where a body is wrong, and how, for a command that has read it from a file.
     pub fn into_text(self) -> String {
-        let Members { pointer, detail, .. } = *self.0;
+        let Members { pointer, detail, .. } = *self.members;
         let location = pointer.as_deref().and_then(|pointer| pointer.strip_prefix('#')).filter(|path| !path.is_empty());
         location.map_or(String::new(), |location| format!("{location}: "))
             + detail.rsplit_once(". ").map_or(&*detail, |(cause, _advice)| cause)
@@ -164,32 +174,32 @@ impl Problem {
 
     /// Points at a part of the body, such as `/transfers/0`.
     pub(crate) fn at(mut self, pointer: &str) -> Problem {
-        self.0.pointer = Some(fragment(truncated(pointer)));
+        self.members.pointer = Some(fragment(truncated(pointer)));
         self
     }
 
     /// Moves the pointer into a part of the body.
     pub(crate) fn within(mut self, outer: &str) -> Problem {
-        self.0.pointer = self.0.pointer.take().map(|pointer| pointer.replacen('#', &fragment(outer), 1));
+        self.members.pointer = self.members.pointer.take().map(|pointer| pointer.replacen('#', &fragment(outer), 1));
         self
     }
 
     /// Names the transaction of a batch into which it points. `name` finds that by its index.
     pub(crate) fn in_batch(mut self, name: impl FnOnce(usize) -> Option<TxnName>) -> Problem {
-        let rest = self.0.pointer.as_deref().and_then(|pointer| pointer.strip_prefix("#/transactions/"));
+        let rest = self.members.pointer.as_deref().and_then(|pointer| pointer.strip_prefix("#/transactions/"));
         let Some(name) = rest.and_then(|rest| rest.split('/').next()?.parse().ok()).and_then(name) else { return self };
-        self.0.detail = format!("The batch was refused because of {name}: {}", self.0.detail);
+        self.members.detail = format!("The batch was refused because of {name}: {}", self.members.detail);
         self.about(&name)
     }
 
     pub(crate) fn in_parameter(mut self, name: &str) -> Problem {
-        self.0.parameter = Some(truncated(name).to_owned());
+        self.members.parameter = Some(truncated(name).to_owned());
         self
     }
 
     #[must_use]
     pub fn about(mut self, name: &TxnName) -> Problem {
-        self.0.id = Some(TransactionId(name.clone()));
+        self.members.id = Some(TransactionId(name.clone()));
         self
     }
 
@@ -201,9 +211,9 @@ impl Problem {
         let subject = account.as_ref().map_or_else(|| "An account".to_owned(), ToString::to_string);
         let cause = kind.advice.replacen("An account", &subject, 1);
         let mut problem = kind.with_detail(format!("{cause} {}", kinds::AFTER_REJECTION)).about(&receipt.name);
-        problem.0.at = Some(DateTime(receipt.at));
-        problem.0.pointer = receipt.culprit.field.as_deref().map(fragment);
-        problem.0.account = account.map(AccountName);
+        problem.members.at = Some(DateTime(receipt.at));
+        problem.members.pointer = receipt.culprit.field.as_deref().map(fragment);
+        problem.members.account = account.map(AccountName);
         problem
     }
 
@@ -226,7 +236,7 @@ impl Problem {
         };
         // The library's detail says what to do.
         let mut problem = kind.with_detail(detail);
-        problem.0.pointer = field.as_deref().map(fragment);
+        problem.members.pointer = field.as_deref().map(fragment);
         problem
     }
 }
@@ -249,7 +259,7 @@ impl From<Error> for Problem {
             Error::Rejected(receipt) => Problem::rejected(*receipt),
             Error::Conflict(existing) => {
                 let mut problem = kinds::IDEMPOTENCY_CONFLICT.problem();
-                problem.0.existing = existing.map(|receipt| Transaction::from(*receipt));
+                problem.members.existing = existing.map(|receipt| Transaction::from(*receipt));
                 problem
             }
             Error::Refused(refusal) => Problem::refused(refusal),
@@ -269,7 +279,7 @@ pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = response(self.status(), PROBLEM_JSON, to_json(&self));
-        match self.0.status {
+        match self.members.status {
             401 => response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
             429 | 503 => response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1")),
             _ => None,

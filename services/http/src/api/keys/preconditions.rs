@@ -1,6 +1,7 @@
 //! Revisions as entity tags, and the headers `If-Match` and `If-None-Match` (RFC 9110, section 13).
 //!
-//! A tag that is no revision gets 400 instead of 412, because a client would take that for a lost race, and try forever.
+//! A tag that is no revision gets 400 instead of 412, because a client would take that for a lost race, and try
+//! forever.
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use drachma_client::{Condition, Key, KeyCondition};
 use drachma_protocol::model::{Revision, RevisionCondition};
 
-use crate::problem::{Problem, kinds};
+use crate::problem::Problem;
 
 pub(super) fn etag(revision: Revision) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(format!("\"{revision}\""))).expect("digits in quotes")
@@ -58,15 +59,12 @@ pub(super) struct Preconditions {
     if_none_match: Option<Tags>,
 }
 
-fn invalid(header: &str, cause: &str) -> Problem {
-    kinds::INVALID_REQUEST.because(cause).in_parameter(header)
-}
-
 impl Preconditions {
     pub(super) fn parse(headers: &HeaderMap) -> Result<Preconditions, Problem> {
         Ok(Preconditions {
-            if_match: Tags::parse(headers, &IF_MATCH).map_err(|cause| invalid("If-Match", cause))?,
-            if_none_match: Tags::parse(headers, &IF_NONE_MATCH).map_err(|cause| invalid("If-None-Match", cause))?,
+            if_match: Tags::parse(headers, &IF_MATCH).map_err(|cause| Problem::invalid("If-Match", cause))?,
+            if_none_match: Tags::parse(headers, &IF_NONE_MATCH)
+                .map_err(|cause| Problem::invalid("If-None-Match", cause))?,
         })
     }
 
@@ -93,11 +91,13 @@ impl Preconditions {
             (Some(Tags::Any), None) => Ok(Some(Condition::IsNot(without_value()))),
             (Some(Tags::Revisions(revisions)), None) => match revisions[..] {
                 [revision] => Ok(Some(Condition::Revision(RevisionCondition { key: key.clone(), revision }))),
-                _ => Err(invalid("If-Match", "a write takes one revision, not a list")),
+                _ => Err(Problem::invalid("If-Match", "a write takes one revision, not a list")),
             },
             (None, Some(Tags::Any)) => Ok(Some(Condition::Is(without_value()))),
-            (None, Some(Tags::Revisions(_))) => Err(invalid("If-None-Match", "a write takes only `*` here")),
-            (Some(_), Some(_)) => Err(invalid("If-None-Match", "a write has either If-Match or If-None-Match")),
+            (None, Some(Tags::Revisions(_))) => Err(Problem::invalid("If-None-Match", "a write takes only `*` here")),
+            (Some(_), Some(_)) => {
+                Err(Problem::invalid("If-None-Match", "a write has either If-Match or If-None-Match"))
+            }
         }
     }
 }
