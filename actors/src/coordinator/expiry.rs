@@ -11,8 +11,8 @@ use super::serving::{ServingCoordinator, Waiters, home_generation};
 use crate::role::Event;
 use crate::two_phase_commit::role::Context;
 
-/// Maximum duration of one attempt. With round trips and syncs of 1 s each, its votes take up to 7 s if it asks the
-/// groups in turn.
+/// The time that an attempt has for its votes. An ordered attempt gets it again in each group. With round trips and
+/// syncs of 1 s each, a vote takes up to 4 s.
 pub(super) const EXPIRY_TIMEOUT: Span = Span::from_millis(7_500);
 /// Maximum number of attempts, until the ledger reports the transfer again.
 pub(super) const MAX_EXPIRY_ATTEMPTS: u32 = 10;
