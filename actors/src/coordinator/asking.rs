@@ -1,13 +1,14 @@
 //! Asks the groups of an attempt for their votes: all at once, or one after the other.
 //!
-//! An attempt may only wait in a group while it holds nothing in a higher one, or two attempts could wait for each other.
-//! Most transactions meet no other, so the first attempt asks all groups at once. It may wait only in the highest group
-//! with accounts or keys, and any other votes `Blocked` instead. Every further attempt is *ordered*: it asks each group
-//! only after all lower ones have voted, and so may wait in all of them.
+//! An attempt may only wait in a group while it holds nothing in a higher one, or two attempts could wait for each
+//! other. Most transactions meet no other, so the first attempt asks all groups at once. It may wait only in the
+//! highest group with accounts or keys, and any other votes `Blocked` instead. Every further attempt is *ordered*: it
+//! asks each group only after all lower ones have voted, and so may wait in all of them.
 //!
-//! Asking in turn takes longer than a client may allow on a slow network, and a turn that comes just before the deadline
-//! is wasted, along with those of all that wait behind it. So an ordered attempt gets its whole time again whenever it
-//! moves on to the next group, or into a queue. It may then outlast its request, and the client's retry joins it.
+//! Asking in turn takes longer than a client may allow on a slow network, and a turn that comes just before the
+//! deadline is wasted, along with those of all that wait behind it. So an ordered attempt gets its whole time again
+//! whenever it moves on to the next group, or into a queue. It may then outlast its request, and the client's retry
+//! joins it.
 //!
 //! The home is asked by proposing `Begin`. Until then, the attempt has no record, and ends by presumed abort.
 
@@ -24,8 +25,8 @@ const HAS_ATTEMPT: &str = "only an attempt asks for votes";
 
 /// Asks the groups with which a new attempt begins.
 ///
-/// The prepares need not wait for the `Begin`. If it never takes effect, the attempt cannot commit, and the participants
-/// learn that by presumed abort.
+/// The prepares need not wait for the `Begin`. If it never takes effect, the attempt cannot commit, and the
+/// participants learn that by presumed abort.
 pub(super) fn ask_first_groups(id: TxnId, txn: &mut Txn, proposals: &mut Vec<Command>, cx: &mut Context<'_>) {
     let current = txn.current.as_mut().expect(HAS_ATTEMPT);
     if txn.is_ordered {

@@ -311,7 +311,6 @@ pub struct HoldState {
 /// A receipt, and what has happened to the transaction since.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Details {
-    /// The record.
     pub receipt: Receipt,
     /// The state of its hold, if it has committed one.
     pub hold: Option<HoldState>,

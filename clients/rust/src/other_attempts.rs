@@ -1,6 +1,6 @@
 //! Determines whether a denial means that a request had no effect. The user's rights may have changed between two
-//! attempts, so an earlier one may have been executed. Likewise, an unrecorded transaction may fail its condition because
-//! another attempt has committed.
+//! attempts, so an earlier one may have been executed. Likewise, an unrecorded transaction may fail its condition
+//! because another attempt has committed.
 //!
 //! If the leader is slow, the other nodes get [copies](crate::request) of a request. They usually refuse them, but
 //! their refusals may arrive after the leader's denial.

@@ -2,8 +2,8 @@
 //! leave.
 //!
 //! Such a condition takes no lock. It is evaluated as soon as the whole range agrees on it. A yes vote then sets a
-//! temporary *floor*, and every later change waits unless its worst case stays above the highest floor. So the condition
-//! holds in every order of commits. An upper bound is a floor of the negated amount.
+//! temporary *floor*, and every later change waits unless its worst case stays above the highest floor. So the
+//! condition holds in every order of commits. An upper bound is a floor of the negated amount.
 
 use std::collections::BTreeMap;
 

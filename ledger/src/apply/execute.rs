@@ -171,8 +171,8 @@ fn unchanged_accounts(scope: ShardScope<'_>, transaction: &Transaction) -> u32 {
     transaction.operations.iter().filter(is_unchanged).count() as u32
 }
 
-/// The keys to which a transaction appends nothing, and which it does not put or delete. If that leaves a key as it is, its whole value need not go into the
-/// stream again.
+/// The keys to which a transaction appends nothing, and which it does not put or delete. If that leaves a key as it is,
+/// its whole value need not go into the stream again.
 fn keys_with_empty_appends(transaction: &Transaction) -> BTreeSet<&Key> {
     let appends = transaction
         .operations

@@ -184,9 +184,9 @@ impl LedgerState {
             OperationError::Rejected(rejection) => self.unless_guard_fails(&queued.transaction, *rejection),
         };
         let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
-        // Do not record rejections of read-only transactions: a retry runs them again.
         // A revision that is gone never returns, so that rejection is final without a record.
         let is_unrecorded = queued.transaction.is_unrecorded && rejection.reason == Reason::Condition;
+        // Do not record rejections of read-only transactions: a retry runs them again.
         if queued.transaction.writes() && done.result.is_outcome() && !is_unrecorded {
             let stamp = self.clock.stamp(queued.by, queued.txn);
             done.decision = names::record_decision(

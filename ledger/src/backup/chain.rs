@@ -87,9 +87,6 @@ impl Envelope {
     }
 
     /// Like [`Envelope::open`], with a faster implementation of SHA-256.
-    ///
-    /// # Errors
-    /// The same.
     pub fn open_with<H: AsRef<[u8]>>(bytes: &Bytes, sha256: fn(&[u8]) -> H) -> Result<Envelope, BackupCorruption> {
         let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(BackupCorruption::Checksum)?;
         if sha256(sealed).as_ref() != hash {

@@ -57,7 +57,6 @@ wire_enum!(CatalogRow {
 /// The replicated state of the placement group. Clones share the large parts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Catalog {
-    /// The settings.
     pub policy: Policy,
     pub marks: BTreeMap<NodeId, NodeMarker>,
     /// When each group's leadership was last moved on purpose, by an operator or an event.

@@ -125,7 +125,7 @@ impl SectionRow for BundleEnd {
     }
 }
 
-/// A mark.
+/// The mark of a home.
 impl SectionRow for BundleId {
     fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'l', &[self]);

@@ -19,7 +19,7 @@ use drachma_protocol::message::client::RefusalReason;
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
     Change, ChangeContent, ChangeFilter, Grant, Key, KeyParts, OPENING, Outcome, Permission, PostedTransfer, Posting,
-    PostingKind, ROW_BYTES, Transition,
+    PostingKind, Transition,
 };
 use drachma_protocol::planted::planted;
 use drachma_protocol::time::{Moment, Timestamp};
@@ -397,7 +397,7 @@ fn shard_keys(state: &LedgerState, request: &KeysRequest, mut budget: ScanBudget
             page.next = Some(key.clone());
             break;
         }
-        budget.spend(RUNS_PER_ROW, ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len());
+        budget.spend(RUNS_PER_ROW, entry.row_bytes(key));
         page.rows.push((key.clone(), entry.clone()));
     }
     page

@@ -7,7 +7,7 @@ use drachma_protocol::message::operator::{
     AccountsCall, AccountsPage, IN_DOUBT_BYTES, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall,
     PostedDigest, PostedPage, ShardStatus, ShardsPage,
 };
-use drachma_protocol::model::{Action, BATCH_LIMIT, Operation, PostedTransfer, REPLIES_LIMIT, ROW_BYTES, Transaction};
+use drachma_protocol::model::{Action, BATCH_LIMIT, Operation, PostedTransfer, REPLIES_LIMIT, Transaction};
 use drachma_protocol::wire::codec::Encode;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -136,7 +136,7 @@ impl LedgerView<'_> {
         let limit = (call.limit as usize).min(PAGE_LIMIT);
         let mut bytes = 0;
         for (shard, key, entry) in keys::from(&self.state.shards, call.shard, call.from.as_ref()) {
-            bytes += ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len();
+            bytes += entry.row_bytes(key);
             if page.rows.len() == limit || bytes > REPLIES_LIMIT {
                 page.next = Some((shard, key.clone()));
                 break;

@@ -1,6 +1,6 @@
 //! Reads outside the log, and the status of transactions in progress.
 
-use drachma_protocol::ids::{AccountId, Attempt, Epoch, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, Slot, TxnId};
 use drachma_protocol::message::client::VersionedReply;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{
@@ -176,10 +176,6 @@ impl LedgerView<'_> {
     /// All transactions in doubt or waiting here that another group decides, in a fixed order.
     pub fn in_doubt(self) -> Vec<InDoubt> {
         self.state.commits.in_doubt().filter(|row| row.attempt.home != self.state.shards.group()).collect()
-    }
-
-    pub fn coordinated_attempt(self, txn: TxnId, attempt: Attempt) -> Option<CoordinatedTxn> {
-        self.state.commits.record(txn).filter(|record| record.attempt == attempt).cloned()
     }
 }
 

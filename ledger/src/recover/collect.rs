@@ -20,7 +20,7 @@ use drachma_protocol::log::record::{RecoveredLog, RememberedAck};
 use drachma_protocol::message::changes::{PAGE_BYTES, StreamOrigin};
 use drachma_protocol::message::moves::HistoryCursor;
 use drachma_protocol::model::{
-    Account, Change, ChangeContent, Key, KeyEntry, KeyParts, Posting, PostingKind, ROW_BYTES, Sides, Transfer, UserName,
+    Account, Change, ChangeContent, Key, KeyEntry, KeyParts, Posting, PostingKind, Sides, Transfer, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::planted::planted;
@@ -192,7 +192,7 @@ pub(super) fn pages(rows: impl IntoIterator<Item = (Key, KeyEntry)>) -> Vec<Vec<
             pages.push(Vec::new());
             bytes_left = PAGE_BYTES;
         }
-        bytes_left = bytes_left.saturating_sub(ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len());
+        bytes_left = bytes_left.saturating_sub(entry.row_bytes(&key));
         pages.last_mut().expect("a page was just begun").push((key, entry));
     }
     pages

@@ -8,8 +8,8 @@
 //! each of them whole, or leaves it out:
 //!
 //! 1. A group is *healthy* if its collected replicas could elect one that has every entry known to be chosen,
-//!    without the votes of recognised old copies. The lowest watermark of the other groups is the *cut*, unless a backup
-//!    reaches further. Everything below the cut is kept (`plan`).
+//!    without the votes of recognised old copies. The lowest watermark of the other groups is the *cut*, unless a
+//!    backup reaches further. Everything below the cut is kept (`plan`).
 //! 2. One side of a transfer gives the other. The record of a name, or a transaction that a group has prepared, gives
 //!    its other rows (`draft`). The targets of a bundle only have their own sides, so the record also completes a
 //!    payment that one of them still holds, even below the cut. Votes alone decide nothing.

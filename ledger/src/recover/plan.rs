@@ -5,8 +5,8 @@
 //!
 //! That argument needs current disks. An old copy, or a salvage from an earlier time, has forgotten what it helped to
 //! choose, so it does not vote if any other disk remembers that it had acknowledged more. But no disk can prove that it
-//! is current: all may be copies from one night. So the cut only says what the merge must check, and the date from which
-//! clients resend comes from [`certain_before`], which trusts no majority.
+//! is current: all may be copies from one night. So the cut only says what the merge must check, and the date from
+//! which clients resend comes from [`certain_before`], which trusts no majority.
 //!
 //! # Invariants
 //!
@@ -177,7 +177,8 @@ impl Electorate<'_> {
         let is_behind =
             |log: &ReplicaLog| (log.accepted, log.length) <= (best.accepted, best.length) || log.length <= best.chosen;
         let votes = members.voters.iter().filter(|voter| {
-            // Neither an old copy nor a log that may be truncated can vote: it may lack entries that it has acknowledged.
+            // Neither an old copy nor a log that may be truncated can vote: it may lack entries that it has
+            // acknowledged.
             !self.is_old_copy(voter) && self.log_of(voter).is_some_and(|own| !own.maybe_truncated && is_behind(own))
         });
         !members.voters.is_empty() && Quorum::new(members.voters.len()).is_quorum(votes.count())

@@ -298,7 +298,8 @@ pub fn next_offset(offset: u64, chunk: &[u8]) -> Option<u64> {
     offset.checked_add(if is_in_file(offset) { chunk.len() as u64 } else { u32_at(chunk, 12)?.into() })
 }
 
-/// Removes the first of several chunks, and returns it. Takes all bytes if its head is invalid, so that [`decode`] fails.
+/// Removes the first of several chunks, and returns it. Takes all bytes if its head is invalid, so that [`decode`]
+/// fails.
 pub fn split_chunk(chunks: &mut Bytes) -> Bytes {
     let length = declared_length(chunks).unwrap_or(usize::MAX).min(chunks.len());
     chunks.split_to(length)

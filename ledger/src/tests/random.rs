@@ -283,7 +283,8 @@ impl Pair {
         }
         for group in [G1, G2] {
             for row in self.groups[&group].ledger.view().in_doubt() {
-                let record = self.groups[&row.attempt.home].ledger.view().coordinated_attempt(row.txn, row.attempt);
+                let records = self.groups[&row.attempt.home].ledger.view().coordinated();
+                let record = records.iter().find(|record| record.txn == row.txn && record.attempt == row.attempt);
                 let verdict = record.and_then(|record| record.verdict).unwrap_or(Verdict::Abort);
                 self.run(group, vec![resolve(self.transfers[&row.txn].0, row.attempt.number, verdict)]);
             }

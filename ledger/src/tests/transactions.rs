@@ -24,10 +24,7 @@ fn a_commit_takes_effect_in_both_groups_and_is_forgotten_at_the_end() {
     assert_eq!(decided(&g1.decide(transfer, 1, Verdict::Commit)), Some(Verdict::Commit));
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!((g1.balance(1), g2.balance(11)), (6, 14));
-    assert_eq!(
-        g1.ledger.view().coordinated_attempt(TxnId::from(&transfer), attempt(1)).and_then(|r| r.verdict),
-        Some(Verdict::Commit)
-    );
+    assert_eq!(g1.ledger.view().coordinated()[0].verdict, Some(Verdict::Commit));
     let forget = Forget {
         ended: vec![(TxnId::from(&transfer), attempt(2)), (TxnId::from(&transfer), attempt(1))],
         ..Forget::default()
@@ -105,7 +102,7 @@ fn a_newer_attempt_of_a_waiting_prepare_takes_its_place() {
     fixture.create(&[NewAccount { id: AccountId(101), ledger: 1, code: 1, flags, ..NewAccount::default() }]);
     let debit = move_money(2, 101, 11, 5);
     fixture.begin(debit, 1);
-    // This credit is allowed only if the debit commits. It is older than the debit, so it waits.
+    // This credit is allowed only if the debit commits, so it waits.
     let waits = move_money(3, 12, 101, 5);
     assert_eq!(fixture.prepare(waits, 1), []);
     assert_eq!(fixture.prepare(waits, 2), []);

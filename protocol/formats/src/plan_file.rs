@@ -23,7 +23,6 @@ use crate::text_file::{TextError, excerpt, position};
 /// The words of a line, in their order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Column {
-    /// The account.
     Account,
     /// Its present group.
     From,

@@ -274,8 +274,8 @@ pub struct TransactionDone {
     /// If it waited until its deadline: the account or key that it waited for, as an index into its
     /// [subjects](crate::model::Transaction::subjects).
     pub waited_for: Option<u32>,
-    /// After a commit that writes keys: the revision that it gave them, the same in every repeat. `None`
-    /// if the commit is from before the cluster was restored. A key to which it only appends nothing keeps its own.
+    /// After a commit that writes keys: the revision that it gave them, the same in every repeat. `None` if the commit
+    /// is from before the cluster was restored. A key to which it only appends nothing keeps its own.
     pub revision: Option<Revision>,
 }
 wire_struct!(TransactionDone { result, replayed, replies; decision, waited_for, revision });
@@ -304,7 +304,6 @@ wire_struct!(TransactionItem { index, done });
 /// The result of reading keys and accounts of one group, at one position of its log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct QueryDone {
-    /// The position.
     pub slot: Slot,
     /// The results, in the order of the request. `None` if any of them is in doubt: read it in a transaction instead.
     pub found: Option<Vec<VersionedReply>>,

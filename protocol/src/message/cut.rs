@@ -71,7 +71,6 @@ wire_struct!(StateCheck { cut, sums, keys });
 /// The digest of the keys that have not changed since a cut.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeysCheck {
-    /// The digest.
     pub digest: u128,
     /// The other keys.
     pub changed: Vec<Key>,

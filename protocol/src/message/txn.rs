@@ -124,9 +124,7 @@ wire_struct!(Ping { group, is_response, sent_at });
 /// A message that a third node passes on, because the link between its sender and its receiver is broken.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Relay {
-    /// The sender.
     pub from: Address,
-    /// The receiver.
     pub to: Address,
     /// The encoded message. The third node does not decode it.
     pub message: Bytes,

@@ -133,7 +133,6 @@ pub struct Account {
     pub ledger: u32,
     /// The client's own classification.
     pub code: u16,
-    /// The rules.
     pub flags: Flags,
     /// The caller's own data, as given when the account was created.
     pub user_data_128: u128,

@@ -4,7 +4,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use super::key::Value;
+use super::key::{Key, Value};
+use super::reply::ROW_BYTES;
 use crate::planted::planted;
 use crate::time::{Date, Span, Timestamp};
 use crate::wire::codec::{
@@ -77,6 +78,11 @@ impl KeyEntry {
     /// A copy that shares no buffer, for storing it.
     pub fn detached(&self) -> KeyEntry {
         KeyEntry { value: self.value.detached(), ..*self }
+    }
+
+    /// The bytes that it counts towards the size of a page, together with its key.
+    pub fn row_bytes(&self, key: &Key) -> usize {
+        ROW_BYTES + key.as_bytes().len() + self.value.as_bytes().len()
     }
 
     /// Whether its expiry is `today` or earlier.

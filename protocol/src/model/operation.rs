@@ -283,9 +283,8 @@ impl Operation {
             Operation::Hold(_) | Operation::Capture(_) | Operation::Release(_) => false,
             Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::Update(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
-            Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) | Operation::Keys(_) => {
-                true
-            }
+            Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => true,
+            Operation::List(_) | Operation::Keys(_) => true,
             Operation::Record(_) | Operation::Label(_) | Operation::ReadHold(_) | Operation::Outcome(_) => true,
         }
     }

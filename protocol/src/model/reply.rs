@@ -82,7 +82,7 @@ impl ScanRows {
         let mut page = ScanRows::default();
         let mut bytes = 0;
         for (key, entry) in rows {
-            bytes += ROW_BYTES + key.as_bytes().len() + entry.value.as_bytes().len();
+            bytes += entry.row_bytes(key);
             if page.rows.len() == limit || bytes > REPLIES_LIMIT / 2 {
                 page.next = Some(key.clone());
                 break;

@@ -122,7 +122,6 @@ wire_struct!(MoveGoal { shard, from, to });
 pub struct AccountsGoal {
     /// Their group.
     pub from: GroupId,
-    /// The target.
     pub to: GroupId,
     /// 1 to [`ACCOUNTS_PER_MOVE_LIMIT`] different accounts, with their hosts.
     pub accounts: Vec<AccountMove>,

@@ -30,7 +30,6 @@ impl AccessText {
         Ok(AccessText { access: Access::parse(&text, place, domain)?, text, place: place.to_owned() })
     }
 
-    /// The text.
     pub fn text(&self) -> &str {
         &self.text
     }

@@ -236,7 +236,6 @@ pub struct Node {
 /// Entries that a role wants to read from the disk.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingFetch {
-    /// The role.
     pub role_slot: usize,
     pub from: Slot,
     /// The slot after the last one.

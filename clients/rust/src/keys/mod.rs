@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Every request is linearizable, and has the client's [deadline](crate::Options::deadline). A write takes effect at
-//! most once, however often the client has to send it. For several keys at once, or to repeat a write under its id after
-//! a crash, use [`Client::transact`].
+//! most once, however often the client has to send it. For several keys at once, or to repeat a write under its id
+//! after a crash, use [`Client::transact`].
 
 mod lock;
 mod watch;
@@ -86,7 +86,6 @@ impl Client {
     }
 }
 
-#[allow(clippy::missing_errors_doc, reason = "`KeyError` describes them")]
 impl Keys {
     /// A key's value, revision and expiry; `None` if it does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyEntry>, KeyError> {

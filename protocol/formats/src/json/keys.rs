@@ -14,7 +14,6 @@ pub enum ByteString {
 }
 
 impl ByteString {
-    /// A key.
     pub fn key(key: &Key) -> ByteString {
         ByteString::Bytes(key.as_bytes().to_vec())
     }

@@ -48,7 +48,6 @@ row! {
     Outcome {
         /// The id of the transfer or transaction.
         id: TransferId,
-        /// Its outcome.
         verdict: Verdict,
         /// `true` if an earlier request had already decided the outcome; never `false`.
         replayed: Option<bool>,
@@ -135,7 +134,6 @@ row! {
     Lookup {
         /// The id of the transfer or transaction.
         id: TransferId,
-        /// Its outcome.
         verdict: Verdict,
         /// The cause of its rejection.
         blame: Blame,
@@ -145,7 +143,6 @@ row! {
 row! {
     /// A transfer or transaction that was found by its id alone: `txn show --id`.
     FoundTransaction {
-        /// Its id.
         id: TransferId,
         /// The debited account, or a transaction's first account; none if the transaction has a name or begins with a
         /// key.

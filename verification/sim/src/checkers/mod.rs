@@ -233,7 +233,6 @@ pub struct AppliedState<'a> {
 /// An entry that is applied for the first time by any replica. The entries of a group arrive in order.
 pub struct ChosenEntry<'a> {
     pub group: GroupId,
-    /// Its position.
     pub slot: Slot,
     pub entry: &'a Entry,
 }
@@ -427,7 +426,6 @@ fn sides_of(row: &PostedTransfer) -> impl Iterator<Item = (AccountId, bool)> + u
 ///
 /// # Errors
 /// All methods: the property is violated.
-#[allow(clippy::missing_errors_doc, reason = "said once for all methods")]
 pub trait Checker {
     /// Its name in reports.
     fn name(&self) -> &'static str;

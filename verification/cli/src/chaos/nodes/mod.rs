@@ -72,7 +72,6 @@ impl ScheduledAction {
 
 /// The processes and their faults.
 pub(super) struct Nodes {
-    /// The processes.
     pub(super) local: LocalCluster,
     /// Their groups, and changes to them.
     pub(super) topology: TopologyChanges,
