@@ -150,7 +150,7 @@ fn several_keys(cluster: &TestCluster, [a, b, c]: [&str; 3]) {
     let swapped = rows(cluster, 0, &["kv", "swap", a, b]);
     assert_eq!((&swapped[0]["left"], &swapped[0]["right"]), (&"y".into(), &"x".into()), "{swapped:?}");
     assert_eq!(values(&rows(cluster, 0, &["kv", "mget", a, b, c])), ["y", "x", "z"]);
-    assert!(stdout_and_stderr(cluster, 2, &["kv", "swap", a, a]).1.contains("swapped"));
+    assert!(stdout_and_stderr(cluster, 2, &["kv", "swap", a, a]).1.contains("two different keys"));
     shows_keys(cluster, a);
     let log = rows(cluster, 0, &["log", "n1", "--limit", "100000"]);
     let sets = log.iter().filter(|row| row["key"] == a).map(|row| row["value"].clone()).collect::<Vec<_>>();

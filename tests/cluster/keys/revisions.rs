@@ -38,7 +38,6 @@ fn a_write_can_require_a_revision_and_set_a_lifetime() {
     }
 
     cluster.assert_cli(1, &format!("kv add k {}", i64::MAX), "the sum would not fit in 64 bits");
-    cluster.assert_cli(2, "kv swap k k", "two different keys");
 
     // Only a write with an id of its own stores its outcome.
     let unrecorded = json(&cluster, &format!("kv put k 3 --if-revision {added}")).remove(0);
