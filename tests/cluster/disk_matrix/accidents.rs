@@ -6,6 +6,7 @@ use drachma_protocol::ids::NodeId;
 
 use super::faults::Accident;
 use super::{Checked, NODES, Trial, TrialOutcome, directory, run};
+use crate::balance::has_line;
 use crate::disks::{fill, move_to_small_disk};
 
 impl Trial<'_> {
@@ -30,6 +31,16 @@ impl Trial<'_> {
                 Some(node) => Err((TrialOutcome::Unnoticed, format!("{node} says nothing"))),
                 None => Ok(()),
             }
+        })?;
+        // The snapshots link the same files, so nothing needs a repair.
+        if matches!(accident, Accident::Delete("history")) {
+            return Ok(());
+        }
+        // A node updates its problems once a second. Until then it would pass for repaired.
+        self.eventually(|trial| {
+            let (Ok(health) | Err(health)) = trial.command("cluster health");
+            let is_reported = |node: &NodeId| has_line(&health, &["disk_damaged", &node.to_string()]);
+            if nodes.iter().all(is_reported) { Ok(()) } else { Err((TrialOutcome::Unnoticed, health)) }
         })
     }
 

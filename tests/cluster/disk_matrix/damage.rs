@@ -186,6 +186,10 @@ pub(super) fn inject(
             let other = if start < length / 2 { length - size - size / 2 } else { size / 2 };
             bad[other..other + size].copy_from_slice(&good[start..start + size]);
             bad[start..start + size].copy_from_slice(&good[other..other + size]);
+            // Both blocks may lie in the padding of a large value, which repeats one word.
+            if bad == good {
+                bad[at] ^= 1;
+            }
         }
         DamageKind::Older => bad = older,
         DamageKind::Missing => {
