@@ -178,7 +178,7 @@ async function callKeys(line: KeyLine): Promise<object | void> {
     case "put":
       return { revision: String(await keys.put(key, value, { ttlMs: line.ttl_ms, ...condition })) };
     case "delete":
-      return void (await keys.delete(key, condition));
+      return void (await keys.delete(key, "ifRevision" in condition ? condition : {}));
     case "add":
       return { number: String(await keys.add(key, line.delta)) };
     case "transact": {
