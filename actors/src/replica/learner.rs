@@ -29,6 +29,9 @@ use super::executor::Executor;
 use super::flow::{self, Flow, MAX_BYTES, PROBE_INTERVAL};
 use super::log_reader::{LogReader, Purpose};
 
+/// Maximum number of entries in a response. [`MAX_BYTES`] of small ones would take more than a millisecond to send.
+const MAX_ENTRIES: u64 = 4096;
+
 /// Adds another replica's chosen entries to the log. Returns false if they do not fit it.
 pub(super) fn learn(
     node: NodeId,
@@ -344,14 +347,15 @@ pub(super) fn on_fetch(
         return Source::Nothing;
     }
     let bytes = fetch.bytes.min(MAX_BYTES) as usize;
+    let until = log.chosen().min(Slot(from.0 + MAX_ENTRIES));
     if from >= log.start() {
-        send_chosen(node, from, log.entries_from(from, log.chosen(), bytes), log, cx);
+        send_chosen(node, from, log.entries_from(from, until, bytes), log, cx);
         return Source::Nothing;
     }
     if from >= start {
         if !reader.is_reading_for(node) {
             let purpose = Purpose::Send { node, is_filling_hole: is_filling_hole(fetch) };
-            reader.read_up_to(bytes, purpose, from..log.start(), cx.effects);
+            reader.read_up_to(bytes, purpose, from..log.start().min(until), cx.effects);
         }
         return Source::Disk;
     }
