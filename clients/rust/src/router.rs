@@ -36,7 +36,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum pause between two refreshes in the background.
 const REFRESH_PAUSE: Duration = Duration::from_millis(25);
-/// How long a group must be without a leader to count as down, beyond the network's allowance. An election is shorter.
+/// How long a group must be without a leader to count as down, beyond the network's allowance. An election on slow disks
+/// may take longer. Calls that fail fast then end without an outcome, and their callers repeat them.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 
 /// The shard map, the known leaders, and a link to every node.

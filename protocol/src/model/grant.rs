@@ -340,6 +340,8 @@ impl Grant {
     ///
     /// It has the bytes `user`, two bytes of the SHA-256 of the user's name, and ten of that of the name, a zero and
     /// `content`. That must never change, or a retry after an upgrade would write again.
+    ///
+    /// One in 65,536 pairs of users has the same two bytes. Their ids differ, but are not protected from each other.
     pub fn personal_id(&self, content: &[u8]) -> TransferId {
         let user = self.user().map_or("", UserName::as_str);
         let hash = Sha256::new().chain_update(user).chain_update([0]).chain_update(content).finalize();
