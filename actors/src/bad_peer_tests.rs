@@ -10,7 +10,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, QueryCall, RefusalReason, Request, Response};
 use drachma_protocol::message::command::{Capacity, Entry, EntryContent, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::paxos::{
-    Accept, ChosenEntries, Commit, Heartbeat, PreVoteReply, Prepare, Refused, StartElection, Synchronise,
+    Accept, ChosenEntries, Commit, FetchChosen, Heartbeat, PreVoteReply, Prepare, Refused, StartElection, Synchronise,
 };
 use drachma_protocol::message::txn::Inquire;
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
@@ -372,5 +372,27 @@ fn only_nodes_of_a_group_may_send_in_its_name() {
         assert!(is_heard(2, 2, &message));
         assert!(!is_heard(3, 2, &message), "a node without a replica of the group");
         assert!(!is_heard(1, 1, &message), "another group's node in that one's name");
+    }
+}
+
+/// The limit on bytes alone would allow more small entries than a step has time for.
+#[test]
+fn a_peer_that_asks_for_a_long_log_gets_at_most_4096_entries() {
+    let mut replica = replica();
+    let mut entries = vec![start(BALLOT)];
+    entries.resize(5_000, entry(FORMAT));
+    deliver(&mut replica, PaxosMessage::ChosenEntries(ChosenEntries { start: Slot(0), entries, chosen: Slot(5_000) }));
+    assert_eq!(replica.chosen(), Slot(5_000));
+
+    for (from, expected) in [(Slot(0), 4_096), (Slot(4_096), 904)] {
+        let fetch = PaxosMessage::FetchChosen(FetchChosen { from, mark: None, bytes: u64::MAX });
+        let input = Input::Message { from: Address { node: NodeId(3), ..REPLICA }, message: Message::Paxos(fetch) };
+        let mut sent = Vec::new();
+        for effect in step(&mut replica, REPLICA, Time(0), [input]) {
+            if let Effect::Send { message: Message::Paxos(PaxosMessage::ChosenEntries(response)), .. } = effect {
+                sent.push(response.entries.len());
+            }
+        }
+        assert_eq!(sent, [expected], "from {from}");
     }
 }
