@@ -44,8 +44,8 @@ const BACKUPS: &str = "backups.tar.gz";
 const ANSWERS: &str = "answers.jsonl";
 /// Requests that continue what the release has begun, such as the capture of its holds.
 const FOLLOW_UPS: &str = "sequel.jsonl";
-/// Requests that need its data directories or its tokens: about transactions in doubt, the access list, stored replies
-/// and recent changes of keys.
+/// Requests that need its data directories or its tokens: about transactions in doubt, the access list, stored replies,
+/// users' own idempotency keys and recent changes of keys.
 const DATA_ONLY: &str = "data-only.jsonl";
 /// The position and the digest of each replica in the data directories.
 const STATES: &str = "states.txt";

@@ -5,6 +5,7 @@
 
 mod access;
 mod books;
+mod keys;
 mod payments;
 mod unfinished;
 mod year;
@@ -44,6 +45,9 @@ nodes = ["n1", "n2", "n3"]
 [[group]]
 id = "g3"
 nodes = ["n2"]
+[[group]]
+id = "g4"
+nodes = ["n3"]
 [placement]
 mode = "range"
 ranges = [
@@ -52,6 +56,7 @@ ranges = [
   { first = 21, last = 30, group = "g2" },
   { first = 31, last = 40, group = "g2" },
   { first = 41, last = 50, group = "g3" },
+  { first = 51, last = 60, group = "g4" },
 ]
 [data_set]
 accounts = 30
@@ -86,7 +91,7 @@ const MOST_BYTES: usize = 2_000_000;
 fn round(cluster: &TestCluster, api: &Api, n: u32) -> Vec<RecordedStep> {
     let steps = [raw_writes(n), Book(n).writes(), Year(n).writes(), named_writes(n)].concat();
     let openings = [Book(n).opening(), Year(n).opening()].concat();
-    for step in openings.iter().chain(&steps) {
+    for step in openings.iter().chain(&steps).chain(&keys::writes(n)) {
         step.run(cluster, api);
     }
     await_expiry(api, &format!("expired-{n}"));
@@ -134,7 +139,7 @@ fn fill_log(cluster: &TestCluster, shard: ShardId) {
     cluster.run_cli(1, &format!("kv cas {} {} never", key_in(cluster, shard, "filler"), "x".repeat(100_000)));
 }
 
-/// Fills the logs until g0, g1 and g2 have snapshots, the data groups with history files.
+/// Fills the logs until all groups but g3 have snapshots, g1 and g2 with history files.
 fn force_snapshots(cluster: &TestCluster) {
     let needed = [(0, "snapshot"), (1, "snapshot"), (1, "history"), (2, "snapshot"), (2, "history")];
     let has_all = |node| needed.iter().all(|(group, kind)| !slots(cluster, node, GroupId(*group), kind).is_empty());
@@ -143,6 +148,10 @@ fn force_snapshots(cluster: &TestCluster) {
         fill_log(cluster, ShardId(1));
         fill_log(cluster, ShardId(2));
         cluster.nodes().into_iter().all(has_all)
+    });
+    wait_until("g4 has a snapshot", || {
+        fill_log(cluster, ShardId(5));
+        !slots(cluster, NodeId(3), GroupId(4), "snapshot").is_empty()
     });
 }
 
@@ -203,12 +212,16 @@ fn record_cluster(release: &Release) {
     let steps = [first, second, reads_of(1), reads_of(2), totals(&cursor)].concat();
     write(release, ANSWERS, steps.into_iter().map(|step| step.recorded(&cluster, &api)));
     let follow_ups_of = |n| [follow_ups(n), Book(n).follow_ups(), Year(n).follow_ups()].concat();
-    write(release, FOLLOW_UPS, [1, 2].into_iter().flat_map(follow_ups_of));
-    let unsaved = [rights, key_changes, vec![reply]].concat();
+    // g3 has this key, and takes the last snapshot. The lock must be free again once the last hold has expired.
+    let lock = keys::lock(&key_in(&cluster, ShardId(4), "lock"));
+    write(release, FOLLOW_UPS, [1, 2].into_iter().flat_map(follow_ups_of).chain([lock.clone()]));
+    let key_retries = [keys::writes(1), keys::writes(2), vec![keys::read(1), keys::read(2)]].concat();
+    let unsaved = [rights, key_changes, vec![reply], key_retries].concat();
     let unsaved: Vec<_> = unsaved.into_iter().map(|step| step.recorded(&cluster, &api)).collect();
 
     let mut hold = first_payment("JPY", "shop");
     let started_at = Instant::now();
+    lock.run(&cluster, &api);
     hold["hold"] = json!({"seconds": LAST_HOLD.as_secs()});
     api.pay(OVERDUE, &hold).assert_status(201);
     let backups = ScratchDir::new("backups");

@@ -15,6 +15,9 @@ use crate::support::{KillOnDrop, TestCluster, text};
 const INCIDENTAL: [&str; 10] =
     ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next", "searched_to"];
 
+/// Members that the retry of a write to keys lacks once its reply has expired, or after a restore.
+const ONLY_IN_EARLY_RETRIES: [&str; 3] = ["revision", "results", "reads"];
+
 /// One line of a release's files. Those are never rewritten, so a new field must be optional.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -55,16 +58,17 @@ impl RecordedStep {
         RecordedStep { token: Some(token_file.to_owned()), ..self }
     }
 
+    pub(super) fn under(self, idempotency_key: &str) -> RecordedStep {
+        RecordedStep { key: Some(idempotency_key.to_owned()), ..self }
+    }
+
     pub(super) fn gives(self, answer: Value) -> RecordedStep {
         RecordedStep { answer: Some(answer), ..self }
     }
 
     /// A transaction under a name. `action` is empty, or such as `/auth-9/capture`.
     pub(super) fn named(status: i32, name: &str, action: &str, body: Value) -> RecordedStep {
-        RecordedStep {
-            key: Some(name.to_owned()),
-            ..RecordedStep::new(status, format!("POST /v1/transactions{action}")).with(body)
-        }
+        RecordedStep::new(status, format!("POST /v1/transactions{action}")).with(body).under(name)
     }
 
     /// Sends the request, checks the status and the expected answer, and returns the whole answer.
@@ -93,7 +97,10 @@ impl RecordedStep {
     /// transactions, which expire; so only their status counts.
     pub(super) fn recorded(self, cluster: &TestCluster, api: &Api) -> RecordedStep {
         let mut answer = self.run(cluster, api);
-        strip(&mut answer);
+        strip(&mut answer, &INCIDENTAL);
+        if self.request.starts_with("POST /v1/keys") || self.request.starts_with("drachma kv put") {
+            strip(&mut answer, &ONLY_IN_EARLY_RETRIES);
+        }
         let reads_file = self.body.as_ref().is_some_and(Value::is_string);
         RecordedStep { answer: (!reads_file).then_some(answer), ..self }
     }
@@ -171,18 +178,18 @@ fn with_nothing_spendable_if_frozen(mut page: Value) -> Value {
     page
 }
 
-/// Removes the `INCIDENTAL` members, at every depth.
-fn strip(value: &mut Value) {
+/// Removes the members with these names, at every depth.
+fn strip(value: &mut Value, names: &[&str]) {
     match value {
         Value::Array(items) => {
             for item in items {
-                strip(item);
+                strip(item, names);
             }
         }
         Value::Object(members) => {
-            members.retain(|name, _| !INCIDENTAL.contains(&name.as_str()));
+            members.retain(|name, _| !names.contains(&name.as_str()));
             for member in members.values_mut() {
-                strip(member);
+                strip(member, names);
             }
         }
         _ => {}

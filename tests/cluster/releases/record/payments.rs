@@ -67,8 +67,17 @@ pub(super) fn named_writes(n: u32) -> Vec<RecordedStep> {
         "writes": [{"key": "basket", "put": "pears"}],
         "effective_at": "2020-02-29T12:00:00Z",
     });
+    let promo = &format!("promo-{n}");
+    let gift = json!({"create": [{"ledger": "EUR", "name": promo}], "transfers": [leg("bank", promo, "1.00")]});
+    let split = json!({"transfers": [{"ledger": "EUR", "from": [promo, alice], "to": "bank", "amount": "3.00"}]});
+    let partial = json!({"transfers": [{"ledger": "EUR", "from": promo, "to": "bank", "up_to": "9.00"}]});
     vec![
         pay(201, "top-up", top_up),
+        // The retries of the two payments after a gift find other balances, and must get the first amounts.
+        pay(201, "gift", gift),
+        pay(201, "split", split),
+        pay(201, "second-gift", one("bank", promo, "0.40")),
+        pay(201, "partial", partial),
         pay(201, "order", order(&format!("invoice-{n}"))),
         pay(422, "order", order("another")),
         follow("refund", "order", "reverse", json!({"amounts": ["5.00", "0.00"]})),
@@ -92,7 +101,9 @@ pub(super) fn named_writes(n: u32) -> Vec<RecordedStep> {
 
 pub(super) fn reads(n: u32) -> Vec<RecordedStep> {
     let mut paths = vec![format!("transactions?reference=invoice-{n}"), format!("transactions/home-{n}@978:alice-{n}")];
-    for name in ["top-up", "order", "too-much", "cancelled", "captured", "released", "open", "expired"] {
+    for name in
+        ["top-up", "split", "partial", "order", "too-much", "cancelled", "captured", "released", "open", "expired"]
+    {
         paths.push(format!("transactions/{name}-{n}"));
     }
     for name in ["alice", "bob"] {
@@ -127,6 +138,8 @@ pub(super) fn follow_ups(n: u32) -> Vec<RecordedStep> {
         follow(402, "second-capture", format!("/captured-{n}/capture"), json!({"full": true})),
         follow(402, "excess", format!("/order-{n}/reverse"), json!({"amounts": ["15.01", "0.00"]})),
         follow(201, "rest", format!("/order-{n}/reverse"), json!({"amounts": ["15.00", "0.00"]})),
+        follow(402, "excess-of-source", format!("/split-{n}/reverse"), json!({"amounts": ["1.01", "0.00"]})),
+        follow(201, "both-sources", format!("/split-{n}/reverse"), json!({"amounts": ["1.00", "2.00"]})),
         command(0, format!("transfer post {n}09 {} {} --id {n}20", 10 + n, 20 + n)),
         command(1, format!("transfer {n} {} 1 --id {n}21", 5 + n)),
     ]
