@@ -1,6 +1,6 @@
 apiVersion: v2
 name: drachma
 description: A sharded, replicated ledger and key-value store
-version: 0.5.0-dev
-appVersion: 0.5.0-dev
+version: 0.5.0
+appVersion: 0.5.0
 kubeVersion: ">=1.30.0-0"
