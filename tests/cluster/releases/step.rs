@@ -15,7 +15,9 @@ use crate::support::{KillOnDrop, TestCluster, text};
 const INCIDENTAL: [&str; 10] =
     ["title", "detail", "cause", "attempts", "slot", "group", "groups", "cursor", "next", "searched_to"];
 
-/// Members that the retry of a write to keys lacks once its reply has expired, or after a restore.
+/// How the requests that write keys begin. The second form is that of 0.3.0.
+const KEY_WRITES: [&str; 3] = ["drachma kv put ", "drachma put ", "POST /v1/keys"];
+/// Members that the retry of such a write lacks once its reply has expired, or after a restore.
 const ONLY_IN_EARLY_RETRIES: [&str; 3] = ["revision", "results", "reads"];
 
 /// One line of a release's files. Those are never rewritten, so a new field must be optional.
@@ -98,7 +100,7 @@ impl RecordedStep {
     pub(super) fn recorded(self, cluster: &TestCluster, api: &Api) -> RecordedStep {
         let mut answer = self.run(cluster, api);
         strip(&mut answer, &INCIDENTAL);
-        if self.request.starts_with("POST /v1/keys") || self.request.starts_with("drachma kv put") {
+        if KEY_WRITES.iter().any(|start| self.request.starts_with(start)) {
             strip(&mut answer, &ONLY_IN_EARLY_RETRIES);
         }
         let reads_file = self.body.as_ref().is_some_and(Value::is_string);
