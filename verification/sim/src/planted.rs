@@ -306,6 +306,10 @@ fn focus_for(bug: Bug) -> Option<String> {
         Bug::FloorsNotKept | Bug::ConditionIgnoresDoubt => format!("{ACROSS},groups=2,loss=50,pending=100"),
         // Both accounts of a transfer must be outside the home of its name.
         Bug::RecoverIgnoresOpenItems => format!("{ACROSS},names=100,disasters=100"),
+        // A hold must come due while one of its accounts is frozen for a move.
+        Bug::ExpiresWhileFrozen | Bug::HoldExpiresWhileFrozen => {
+            format!("{ACROSS},groups=2,pending=100,account-moves=100,shard-moves=400000,late-moves=300000")
+        }
         Bug::RejectedAtLow => format!("{ACROSS},loss=50"),
         Bug::QueueUnbounded => format!("{QUIET},{CROWD},queue=2,batch=1,loss=50,keys=100,safety=2s"),
         // A refund of a committed name must come from one of the few users who cannot see it, or may not pay freely.
@@ -332,6 +336,8 @@ fn focus_for(bug: Bug) -> Option<String> {
         // A new member must catch up over a long link.
         Bug::FixedRetry => format!("{ONE_GROUP},calm=1,round-trip=1000000,members=2000000,safety=15s"),
         Bug::OlderRoundConfirms => format!("{ONE_GROUP},reads=50,kinds=pause+pause-point,gap=500000"),
+        // A leader must be paused during a round, and find a later read beside the round's responses when it resumes.
+        Bug::ReadJoinsRound => format!("{ONE_GROUP},reads=50,in-flight=10,pace=40,kinds=pause+pause-point,gap=500000"),
         Bug::AgeUnconfirmed => {
             format!("{ONE_GROUP},reads=50,levels=80,kinds=partition+one-way+bridge+pause+pause-point,gap=500000")
         }
@@ -352,7 +358,6 @@ fn options_for(bug: Bug) -> &'static str {
         Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::StayIgnored => {
             "account-moves=100,shard-moves=400000,late-moves=300000"
         }
-        Bug::HoldExpiresWhileFrozen => "account-moves=100,shard-moves=400000,late-moves=300000,safety=60s",
         Bug::NamesUnbounded | Bug::PosterImports | Bug::ReversalUnordered => "names=50,rights=300000",
         Bug::BatchedVotesAtFirst | Bug::BatchedVotesAllYes | Bug::BatchedCommitsEarly => "flurries=50,names=15",
         // A sweep must meet a hold that is still open.
