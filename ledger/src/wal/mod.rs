@@ -54,7 +54,8 @@
 //!
 //! A full segment ends with a record that says so, so recovery notices if the next segment is missing. A graceful stop
 //! writes a final record, which protects the last records before it, too. One case remains undetected: a disk that
-//! loses the very last write of a crashed node completely. It leaves zeros, as if nothing had been written.
+//! loses the very last write of a crashed node completely, or puts it outside the log. It leaves zeros, as if nothing
+//! had been written.
 //!
 //! # The second format
 //!
@@ -69,6 +70,7 @@
 //! | no floor; or a damaged promise slot together with one of the next two rows | is lost, and leaves the log |
 //! | a proven loss after the floor | has `lost_tail` |
 //! | a bad end without proof; after a crash, records that end before the summary | is possibly truncated |
+//! | an intact record anywhere in the log that was meant for its end | is possibly truncated |
 //! | a damaged or missing summary | is possibly truncated |
 //! | anything else, with or without holes among its chosen entries | votes |
 //!

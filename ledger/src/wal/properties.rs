@@ -796,10 +796,8 @@ fn add_segment(header: &SegmentHeader, disk: &mut Vec<Vec<u8>>) {
     disk.push(segment);
 }
 
-/// A log of the second format in which a replica with three entries is replaced. Damage hides that, and the new
-/// replica's first entry. Also returns the position of its second one.
-fn log_with_a_hidden_replacement(group: GroupId) -> (Appender, Vec<Vec<u8>>, RecordPosition) {
-    let learn = |slot: u64| WalRecord::Learn(LearnRecord { start: Slot(slot), entries: vec![Bytes::from("entry")] });
+/// A log with a group, and the empty beginning of a segment of the second format.
+fn log_of_the_second_format(group: GroupId) -> (Appender, Vec<Vec<u8>>) {
     let mut disk = Vec::new();
     let (mut log, header) = Appender::new(OWNER, 5000);
     add_segment(&header, &mut disk);
@@ -808,6 +806,56 @@ fn log_with_a_hidden_replacement(group: GroupId) -> (Appender, Vec<Vec<u8>>, Rec
     flush(&mut log, &mut disk);
     log.is_v2 = true;
     add_segment(&log.begin_segment(5000), &mut disk);
+    (log, disk)
+}
+
+fn learn(slot: u64) -> WalRecord {
+    WalRecord::Learn(LearnRecord { start: Slot(slot), entries: vec![Bytes::from("entry")] })
+}
+
+#[test]
+fn a_last_write_that_lands_anywhere_else_in_the_log_leaves_it_possibly_truncated() {
+    let group = GROUPS[0];
+    let (mut log, mut disk) = log_of_the_second_format(group);
+    for slot in 0..3 {
+        log.push(group, &learn(slot)).unwrap();
+    }
+    flush(&mut log, &mut disk);
+    let summary = log.summary(false);
+    let recover = |disk: &[Vec<u8>]| {
+        let mut recoverer = Recoverer::new(OWNER).with_summary(Some(summary.clone()));
+        for (number, bytes) in (1..).zip(disk) {
+            recoverer.segment(number, bytes).unwrap();
+        }
+        recoverer.finish().unwrap()
+    };
+    let end = log.position().offset as usize;
+    log.push(group, &learn(3)).unwrap();
+    let last_write = log.pending().bytes.to_vec();
+    let spare = vec![0; 5000];
+    disk.push(spare);
+
+    for segment in 0..disk.len() {
+        for offset in (0..5000 - last_write.len()).filter(|offset| (segment, *offset) != (1, end)) {
+            let mut misdirected = disk.clone();
+            misdirected[segment][offset..][..last_write.len()].copy_from_slice(&last_write);
+            let recovery = recover(&misdirected);
+            assert_eq!(recovery.broken, [group], "at offset {offset} of segment {}", segment + 1);
+            assert!(recovery.appender.is_ended());
+        }
+    }
+
+    // The same damage causes no doubt if the write has also reached its place.
+    flush(&mut log, &mut disk);
+    disk[1][SEGMENT_HEADER_BYTES as usize..][..last_write.len()].copy_from_slice(&last_write);
+    let recovery = recover(&disk);
+    assert!(recovery.broken.is_empty() && !recovery.damage.is_empty());
+}
+
+/// A log of the second format in which a replica with three entries is replaced. Damage hides that, and the new
+/// replica's first entry. Also returns the position of its second one.
+fn log_with_a_hidden_replacement(group: GroupId) -> (Appender, Vec<Vec<u8>>, RecordPosition) {
+    let (mut log, mut disk) = log_of_the_second_format(group);
     for slot in 0..3 {
         log.push(group, &learn(slot)).unwrap();
     }

@@ -180,6 +180,8 @@ pub struct Recoverer {
     proven: u64,
     damage: Vec<WalDamage>,
     suspects: Vec<Suspect>,
+    /// The last position that a record in a damaged segment was meant for. A misdirected one lies elsewhere.
+    last_intended: Option<RecordPosition>,
     /// The last segment that is missing before a later one. It may have been deleted, because no group needs it.
     gap: Option<u32>,
     /// Whether a complete list of the groups was found.
@@ -237,6 +239,7 @@ impl Recoverer {
             proven: 0,
             damage: Vec::new(),
             suspects: Vec::new(),
+            last_intended: None,
             gap: None,
             knows_groups: false,
             spare: None,
@@ -272,7 +275,10 @@ impl Recoverer {
         // The header has its version at offset 12, and its owner at 16.
         let header = match SegmentHeader::decode(bytes) {
             Err(HeaderError::Version(version)) => return Err(damage(number, 12, Corruption::Version(version))),
-            Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
+            Err(HeaderError::Bad) if self.take_spare(number, bytes) => {
+                self.find_misdirected_records(number, bytes, 0);
+                return Ok(());
+            }
             Err(HeaderError::Bad) => Err(damage(number, 0, Corruption::Header)),
             Ok(header) if header.owner != self.owner => {
                 Err(damage(number, 16, Corruption::Foreign(Box::new(header.owner))))
@@ -290,6 +296,7 @@ impl Recoverer {
         self.at_summary = None;
         self.cursor.unsynced = self.position();
         self.read_records(&bytes[..bytes.len().min(self.cursor.size as usize)])?;
+        self.find_misdirected_records(number, bytes, self.cursor.offset);
 
         // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
         let from = if self.cursor.unsynced.offset == SEGMENT_HEADER_BYTES && header.is_ok() {
@@ -304,6 +311,20 @@ impl Recoverer {
 
     fn position(&self) -> RecordPosition {
         RecordPosition { segment: self.cursor.segment, offset: self.cursor.offset }
+    }
+
+    /// Looks for records that belong elsewhere, if a segment is damaged or has anything but zeros from `end` on.
+    ///
+    /// The last write before a crash leaves zeros if it goes astray, as if it had never been made. Only the place where
+    /// it has landed shows that it may have been acknowledged.
+    fn find_misdirected_records(&mut self, number: u32, bytes: &[u8], end: u32) {
+        let mut damage = self.damage.iter().chain(self.suspects.iter().map(|suspect| &suspect.damage));
+        let is_damaged = damage.any(|damage| damage.segment == number);
+        if is_damaged || !segment::is_blank(bytes.get(end as usize..).unwrap_or_default()) {
+            let found =
+                segment::last_intended_position(bytes, ChecksumSeed::for_owner(self.owner), self.cursor.segment);
+            self.last_intended = self.last_intended.max(found);
+        }
     }
 
     /// Continues with an intact header, in a file of `found` bytes.
@@ -604,6 +625,7 @@ impl Recoverer {
         // Without a summary, nothing limits how many records a cut has removed.
         let is_lost = !self.has_summary && self.is_cut_short();
         match self.cursor.end {
+            SegmentEnd::Zeros if self.last_intended >= Some(self.position()) => self.record_break(false),
             SegmentEnd::Zeros => {}
             SegmentEnd::Continued if has_next => {}
             SegmentEnd::Continued => self.record_break(true),

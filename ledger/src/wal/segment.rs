@@ -3,12 +3,18 @@
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId};
 use drachma_protocol::planted::planted;
 
+use super::index::RecordPosition;
+
 pub const SEGMENT_HEADER_BYTES: u32 = 4096;
 pub const RECORD_HEAD_BYTES: u32 = 40;
 /// The largest record in bytes, head included.
 pub const MAX_RECORD: u32 = 1 << 30;
 /// The largest segment in bytes: room for one record of maximum size.
 pub const MAX_SEGMENT: u32 = MAX_RECORD + SEGMENT_HEADER_BYTES + RECORD_HEAD_BYTES;
+
+/// How many segments too early a misdirected record may lie. Without a limit, heads that clients have forged in their
+/// values would make the search compute a checksum for each; see [`ChecksumSeed`].
+const SEGMENTS_SEARCHED: u32 = 4096;
 
 const MAGIC: [u8; 8] = *b"DRACHLOG";
 
@@ -273,6 +279,19 @@ pub(super) fn search(
     // Check the position first, because it is cheap and nearly always wrong.
     let starts = (offset as usize..end).filter(move |start| bytes[start + 12..start + 16] == masked_segment);
     starts.filter_map(move |start| Some((start as u32, decode(&bytes[start..], seed, segment, start as u32)?.0)))
+}
+
+/// The last position that any intact record in `bytes` was meant for, wherever the record lies. Only records of the
+/// [`SEGMENTS_SEARCHED`] segments from `first` on count.
+pub(super) fn last_intended_position(bytes: &[u8], seed: ChecksumSeed, first: u32) -> Option<RecordPosition> {
+    let intended_position = |(start, head): (usize, &[u8])| {
+        let segment = u32::from_be_bytes(field(head, 12)) ^ seed.mask;
+        let offset = u32::from_be_bytes(field(head, 16));
+        let is_record =
+            segment.wrapping_sub(first) < SEGMENTS_SEARCHED && decode(&bytes[start..], seed, segment, offset).is_some();
+        is_record.then_some(RecordPosition { segment, offset })
+    };
+    bytes.windows(RECORD_HEAD_BYTES as usize).enumerate().filter_map(intended_position).max()
 }
 
 pub fn is_blank(bytes: &[u8]) -> bool {

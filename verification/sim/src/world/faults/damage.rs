@@ -19,9 +19,8 @@
 //! In none of these cases does it vote undetected with less than it had acknowledged. One case would be
 //! different: if the very last write of a node is lost, or goes elsewhere and leaves zeros, it looks exactly like a
 //! write that was never made. An entry that just one majority has accepted could then be lost by a single such node,
-//! even with an undamaged majority: {A, B} have it, A forgets it, {A, C} elect without it. So a misdirected write is
-//! never the last one of its disk, unless it overwrites the log's own bytes before it, or after it in the same segment,
-//! where it is detected.
+//! even with an undamaged majority: {A, B} have it, A forgets it, {A, C} elect without it. So a misdirected write
+//! lands in its own segment, where recovery finds it.
 //!
 //! # What keeps a group alive
 //!
