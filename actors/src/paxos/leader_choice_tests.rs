@@ -150,6 +150,19 @@ fn a_handover_over_long_links_takes_one_ballot() {
 }
 
 #[test]
+fn a_leader_with_a_close_quorum_waits_for_a_distant_successor() {
+    for millis in [400, 1_000] {
+        let mut cluster = Cluster::new([millis, 0, millis], "");
+        cluster.run(&["run 10000"]);
+        let round = cluster.group.leader_status(NodeId(1)).ballot.round;
+        // The successor needs a round trip for the first transfer. If the leader resumed, it would write the second.
+        cluster.run(&["transfer n1 1", "move n1 n2", "transfer n1 2", "run 10000"]);
+        assert_eq!(cluster.leader(), Some(NodeId(2)), "{millis} ms");
+        assert_eq!(cluster.group.leader_status(NodeId(2)).ballot.round, round + 1, "{millis} ms");
+    }
+}
+
+#[test]
 fn a_leader_that_seldom_runs_hands_over() {
     let mut cluster = Cluster::new(ZONES, "");
     for _ in 0..25 {

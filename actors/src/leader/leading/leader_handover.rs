@@ -12,6 +12,7 @@
 //! Safety does not depend on this: the successor runs phase 1 like every candidate, and this leader leads
 //! until another ballot is promised. So after a failed handover the leader just continues.
 
+use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, NodeId, Origin};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
@@ -33,6 +34,7 @@ const REQUESTERS_LIMIT: usize = 64;
 const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
 /// An election takes four syncs in a row, and two round trips with the handover's messages. A commit takes one of each.
 const COMMITS_PER_ELECTION: u64 = 4;
+const ROUND_TRIPS_PER_ELECTION: u64 = 2;
 
 /// The handover of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
@@ -83,7 +85,7 @@ impl LeaderHandover {
         replication: &Replication,
         common: &Common,
     ) -> LeaderHandover {
-        let until = common.now + replication.timeout_for(1, common);
+        let until = common.now + replication.timeout_for(1, common).max(timeout_for_round_trips(1, to, replication));
         LeaderHandover { to, fallback, requesters, recent_moves: 0, until, is_notified: false, superseded: false }
     }
 }
@@ -192,7 +194,9 @@ impl LeaderHandovers {
             return;
         };
         open.is_notified = true;
-        open.until = cx.common.now + replication.timeout_for(COMMITS_PER_ELECTION, cx.common);
+        let for_commits = replication.timeout_for(COMMITS_PER_ELECTION, cx.common);
+        let for_round_trips = timeout_for_round_trips(ROUND_TRIPS_PER_ELECTION, open.to, replication);
+        open.until = cx.common.now + for_commits.max(for_round_trips);
         // Without this, the successor would have to request the chosen length before it can lead.
         replication.send_commit(open.to, cx);
         let is_requested = open.fallback == Fallback::GiveUp && !open.requesters.is_empty();
@@ -316,6 +320,15 @@ pub(super) fn best_successor(except: &[NodeId], replication: &Replication, commo
     let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
     fit.min_by_key(|(node, follower)| (follower.fitness, std::cmp::Reverse(follower.accepted), *node))
         .map(|(node, _)| node)
+}
+
+/// Twice the time of this number of round trips to the successor.
+///
+/// Commits say nothing about a successor that is farther away than the quorum. A leader that gave up on it too early
+/// would write again, and be deposed by a candidate that lacks those entries.
+fn timeout_for_round_trips(count: u64, successor: NodeId, replication: &Replication) -> Span {
+    let round_trip = replication.followers.get(successor).and_then(|follower| follower.round_trip.mean());
+    Span(round_trip.unwrap_or_default().0.saturating_mul(2 * count)).min(MAX_TIMEOUT)
 }
 
 /// Whether the successor has all entries, and all of them are chosen.
