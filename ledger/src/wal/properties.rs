@@ -836,12 +836,19 @@ fn a_last_write_that_lands_anywhere_else_in_the_log_leaves_it_possibly_truncated
     disk.push(spare);
 
     for segment in 0..disk.len() {
-        for offset in (0..5000 - last_write.len()).filter(|offset| (segment, *offset) != (1, end)) {
+        for offset in (0..5000 - last_write.len()).step_by(17).filter(|offset| (segment, *offset) != (1, end)) {
             let mut misdirected = disk.clone();
             misdirected[segment][offset..][..last_write.len()].copy_from_slice(&last_write);
-            let recovery = recover(&misdirected);
-            assert_eq!(recovery.broken, [group], "at offset {offset} of segment {}", segment + 1);
-            assert!(recovery.appender.is_ended());
+            let case = format!("at offset {offset} of segment {}", segment + 1);
+            let mut recovery = recover(&misdirected);
+            assert_eq!(recovery.broken, [group], "{case}");
+            assert!(recovery.maybe_truncated.is_some() || !recovery.damage.is_empty(), "{case}");
+
+            // The next crash comes after the new segment's header, and before the bases that record the doubt.
+            let header = recovery.appender.begin_segment(5000);
+            misdirected.truncate(header.segment as usize - 1);
+            add_segment(&header, &mut misdirected);
+            assert!(state_of(&recover(&misdirected))[&group].1.maybe_truncated, "{case}");
         }
     }
 

@@ -68,6 +68,9 @@ pub enum Corruption {
     /// A synced record is invalid.
     #[error("a record is damaged or lost; the data after it shows that it was synced")]
     Record,
+    /// The log ends here, but another place has a record that was meant to follow.
+    #[error("the last write has landed in another place")]
+    Misdirected,
     /// There is no record at all. A new log has some before it is used.
     #[error("all records are lost")]
     Empty,
@@ -275,10 +278,7 @@ impl Recoverer {
         // The header has its version at offset 12, and its owner at 16.
         let header = match SegmentHeader::decode(bytes) {
             Err(HeaderError::Version(version)) => return Err(damage(number, 12, Corruption::Version(version))),
-            Err(HeaderError::Bad) if self.take_spare(number, bytes) => {
-                self.find_misdirected_records(number, bytes, 0);
-                return Ok(());
-            }
+            Err(HeaderError::Bad) if self.take_spare(number, bytes) => return Ok(()),
             Err(HeaderError::Bad) => Err(damage(number, 0, Corruption::Header)),
             Ok(header) if header.owner != self.owner => {
                 Err(damage(number, 16, Corruption::Foreign(Box::new(header.owner))))
@@ -296,7 +296,7 @@ impl Recoverer {
         self.at_summary = None;
         self.cursor.unsynced = self.position();
         self.read_records(&bytes[..bytes.len().min(self.cursor.size as usize)])?;
-        self.find_misdirected_records(number, bytes, self.cursor.offset);
+        self.find_misdirected_records(bytes);
 
         // Only a record after the first ones proves that a sync of this segment, and so of its header, succeeded.
         let from = if self.cursor.unsynced.offset == SEGMENT_HEADER_BYTES && header.is_ok() {
@@ -313,16 +313,16 @@ impl Recoverer {
         RecordPosition { segment: self.cursor.segment, offset: self.cursor.offset }
     }
 
-    /// Looks for records that belong elsewhere, if a segment is damaged or has anything but zeros from `end` on.
+    /// Looks for records that belong elsewhere, if the current segment is damaged or has anything after its records.
     ///
     /// The last write before a crash leaves zeros if it goes astray, as if it had never been made. Only the place where
     /// it has landed shows that it may have been acknowledged.
-    fn find_misdirected_records(&mut self, number: u32, bytes: &[u8], end: u32) {
+    fn find_misdirected_records(&mut self, bytes: &[u8]) {
+        let Cursor { segment: number, offset: end, .. } = self.cursor;
         let mut damage = self.damage.iter().chain(self.suspects.iter().map(|suspect| &suspect.damage));
         let is_damaged = damage.any(|damage| damage.segment == number);
         if is_damaged || !segment::is_blank(bytes.get(end as usize..).unwrap_or_default()) {
-            let found =
-                segment::last_intended_position(bytes, ChecksumSeed::for_owner(self.owner), self.cursor.segment);
+            let found = segment::last_intended_position(bytes, ChecksumSeed::for_owner(self.owner), number);
             self.last_intended = self.last_intended.max(found);
         }
     }
@@ -425,9 +425,13 @@ impl Recoverer {
         let torn =
             self.cursor.end == SegmentEnd::Continued && body.is_some_and(|body| !self.is_v2 || segment::is_blank(body));
         let follows = self.cursor.segment > 0 && number == self.cursor.segment + 1;
-        let has_record = |seed| !blank && segment::search(bytes, seed, number, SEGMENT_HEADER_BYTES).next().is_some();
-        let is_used =
-            self.summary.is_some() || has_record(ChecksumSeed::for_owner(self.owner)) || has_record(ChecksumSeed::NONE);
+        // A misdirected last write counts, too. A spare would be overwritten before the doubt is durable.
+        let has_record = || {
+            let seed = ChecksumSeed::for_owner(self.owner);
+            segment::last_intended_position(bytes, seed, self.cursor.segment) >= Some(self.position())
+                || segment::search(bytes, ChecksumSeed::NONE, number, SEGMENT_HEADER_BYTES).next().is_some()
+        };
+        let is_used = self.summary.is_some() || (!blank && has_record());
         let is_spare = follows && (blank || torn || self.cursor.end == SegmentEnd::Zeros) && !is_used;
         self.spare = is_spare.then_some(SpareSegment { segment: number, size: bytes.len() as u64, blank });
         is_spare
@@ -625,7 +629,10 @@ impl Recoverer {
         // Without a summary, nothing limits how many records a cut has removed.
         let is_lost = !self.has_summary && self.is_cut_short();
         match self.cursor.end {
-            SegmentEnd::Zeros if self.last_intended >= Some(self.position()) => self.record_break(false),
+            SegmentEnd::Zeros if self.last_intended >= Some(self.position()) => {
+                self.damage.push(damage(self.cursor.segment, self.cursor.offset, Corruption::Misdirected));
+                self.record_break(false);
+            }
             SegmentEnd::Zeros => {}
             SegmentEnd::Continued if has_next => {}
             SegmentEnd::Continued => self.record_break(true),
