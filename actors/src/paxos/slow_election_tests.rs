@@ -75,3 +75,13 @@ fn quick_voters_do_not_depose_each_other_while_the_quorum_needs_a_slow_disk() {
     assert!(group.leads(N2) || group.leads(NodeId(3)), "{second:?} {third:?}");
     assert!(second.elections + third.elections <= 3, "{second:?} {third:?}");
 }
+
+#[test]
+fn a_leader_with_a_quick_quorum_waits_for_a_successor_with_a_slow_disk() {
+    let mut group = TestGroup::new(3);
+    run(&mut group, &["quiet", "run 300", "disk n2 hold", "transfer n1 1", "run 600", "disk n2 go", "run 100"]);
+    let round = group.leader_status(N1).ballot.round;
+    run(&mut group, &["disk n2 hold", "move n1 n2", "run 1200", "disk n2 go", "run 100"]);
+    assert!(group.leads(N2));
+    assert_eq!(group.leader_status(N2).ballot.round, round + 1);
+}

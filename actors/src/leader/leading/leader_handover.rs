@@ -12,7 +12,6 @@
 //! Safety does not depend on this: the successor runs phase 1 like every candidate, and this leader leads
 //! until another ballot is promised. So after a failed handover the leader just continues.
 
-use drachma_protocol::delay::MAX_TIMEOUT;
 use drachma_protocol::ids::{Ballot, NodeId, Origin};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
@@ -30,17 +29,17 @@ use crate::role::{Effects, Event, Timer};
 
 /// Maximum number of operators that wait for the same handover.
 const REQUESTERS_LIMIT: usize = 64;
-/// The election timeouts between two attempts to leave a full disk, because reads wait during each one.
-const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 10;
+/// The election timeouts from the end of a failed attempt until the leader tries again of its own accord, because
+/// requests wait during each one.
+const TIMEOUTS_BETWEEN_ATTEMPTS: u64 = 8;
 /// An election takes four syncs in a row, and two round trips with the handover's messages. A commit takes one of each.
 const COMMITS_PER_ELECTION: u64 = 4;
-const ROUND_TRIPS_PER_ELECTION: u64 = 2;
 
 /// The handover of a leader, if one is in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaderHandovers {
     open: Option<LeaderHandover>,
-    // The earliest time for a handover because of a full disk.
+    // The earliest time for a handover because of a full disk or this node's removal.
     next_attempt: Time,
 }
 
@@ -85,7 +84,7 @@ impl LeaderHandover {
         replication: &Replication,
         common: &Common,
     ) -> LeaderHandover {
-        let until = common.now + replication.timeout_for(1, common).max(timeout_for_round_trips(1, to, replication));
+        let until = common.now + replication.timeout_with(to, 1, common);
         LeaderHandover { to, fallback, requesters, recent_moves: 0, until, is_notified: false, superseded: false }
     }
 }
@@ -93,6 +92,11 @@ impl LeaderHandover {
 impl LeaderHandovers {
     pub(super) fn is_open(&self) -> bool {
         self.open.is_some()
+    }
+
+    /// Whether the leader may begin a handover that no operator has requested.
+    pub(super) fn may_begin(&self, now: Time) -> bool {
+        !self.is_open() && now >= self.next_attempt
     }
 
     /// Whether the successor was told to take over.
@@ -148,14 +152,12 @@ impl LeaderHandovers {
     pub(super) fn leave_full_disk(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let followers = &replication.followers;
         let own = followers.own_disk();
-        let may_begin = !self.is_open() && cx.common.now >= self.next_attempt;
-        if !own.is_full() || !may_begin || !followers.has_quorum_below(own, cx.common) {
+        if !own.is_full() || !self.may_begin(cx.common.now) || !followers.has_quorum_below(own, cx.common) {
             return;
         }
         let as_full: Vec<NodeId> =
             followers.iter().filter(|(_, follower)| follower.pressure() >= own).map(|(node, _)| node).collect();
         if let Some(successor) = best_successor(&as_full, replication, cx.common) {
-            self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
             self.begin(successor, Fallback::GiveUp, Vec::new(), replication, cx);
         }
     }
@@ -194,9 +196,7 @@ impl LeaderHandovers {
             return;
         };
         open.is_notified = true;
-        let for_commits = replication.timeout_for(COMMITS_PER_ELECTION, cx.common);
-        let for_round_trips = timeout_for_round_trips(ROUND_TRIPS_PER_ELECTION, open.to, replication);
-        open.until = cx.common.now + for_commits.max(for_round_trips);
+        open.until = cx.common.now + replication.timeout_with(open.to, COMMITS_PER_ELECTION, cx.common);
         // Without this, the successor would have to request the chosen length before it can lead.
         replication.send_commit(open.to, cx);
         let is_requested = open.fallback == Fallback::GiveUp && !open.requesters.is_empty();
@@ -246,6 +246,7 @@ impl LeaderHandovers {
             return HandoverAction::Continue;
         };
         cx.effects.notice(Event::LeaderHandoverEnded, format!("to {to}: {end:?}"));
+        self.next_attempt = cx.common.now + Span(TIMEOUTS_BETWEEN_ATTEMPTS * cx.common.config.leader_timeout.0);
         if fallback == Fallback::AnySuccessor
             && end == LeaderHandoverResult::Down
             && let Some(next) = best_successor(&[], replication, cx.common)
@@ -320,15 +321,6 @@ pub(super) fn best_successor(except: &[NodeId], replication: &Replication, commo
     let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
     fit.min_by_key(|(node, follower)| (follower.fitness, std::cmp::Reverse(follower.accepted), *node))
         .map(|(node, _)| node)
-}
-
-/// Twice the time of this number of round trips to the successor.
-///
-/// Commits say nothing about a successor that is farther away than the quorum. A leader that gave up on it too early
-/// would write again, and be deposed by a candidate that lacks those entries.
-fn timeout_for_round_trips(count: u64, successor: NodeId, replication: &Replication) -> Span {
-    let round_trip = replication.followers.get(successor).and_then(|follower| follower.round_trip.mean());
-    Span(round_trip.unwrap_or_default().0.saturating_mul(2 * count)).min(MAX_TIMEOUT)
 }
 
 /// Whether the successor has all entries, and all of them are chosen.

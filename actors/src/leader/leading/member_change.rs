@@ -29,9 +29,10 @@ use drachma_protocol::message::members::{
 };
 use drachma_protocol::message::operator::{OperatorAnswer, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskResult};
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::time::{Span, Time};
+use drachma_protocol::time::Span;
 
 use super::followers::{Follower, is_established};
+use super::leader_handover::LeaderHandovers;
 use super::member_plan::{self, MemberChangeStep};
 use super::replication::Replication;
 use super::upgrade::{self, PendingUpgrade};
@@ -42,8 +43,6 @@ use crate::role::Event;
 const NEW_VOTER_TIMEOUT: Span = Span::from_millis(5_000);
 /// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
-/// Minimum interval between two attempts to hand over, in election timeouts. One that fails makes requests wait.
-const TIMEOUTS_BETWEEN_HANDOVERS: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
@@ -53,7 +52,6 @@ pub(super) struct MemberChanges {
     replacement: Option<DiskReplacement>,
     order: Option<PendingOrder>,
     upgrade: Option<PendingUpgrade>,
-    next_handover: Time,
 }
 
 /// A node whose new disk is to be admitted, and the operators who wait for that.
@@ -209,14 +207,14 @@ impl MemberChanges {
     /// Takes the next step, if one is due. None is during a handover.
     pub(super) fn advance(
         &mut self,
-        is_handing_over: bool,
+        handovers: &LeaderHandovers,
         replication: &mut Replication,
         cx: &mut Context<'_>,
     ) -> ChangeAction {
         let is_ordered = self.order.is_some() || self.replacement.is_some() || self.upgrade.is_some();
         let is_wanted = is_ordered || !self.old_copies.is_empty();
         let is_settled = cx.common.membership.known().is_none_or(Members::is_settled);
-        let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_handing_over;
+        let is_ready = self.phase != Phase::Change && replication.is_serving() && !handovers.is_open();
         if !is_ready || (is_settled && !is_wanted && self.phase == Phase::Idle) {
             return ChangeAction::Continue;
         }
@@ -227,9 +225,7 @@ impl MemberChanges {
         match self.next_step(replication, cx.common) {
             Some(MemberChangeStep::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
             Some(MemberChangeStep::Propose(members)) => self.propose(members, replication, cx),
-            Some(MemberChangeStep::HandOver(to)) if cx.common.now >= self.next_handover => {
-                self.next_handover =
-                    cx.common.now + Span(TIMEOUTS_BETWEEN_HANDOVERS * cx.common.config.leader_timeout.0);
+            Some(MemberChangeStep::HandOver(to)) if handovers.may_begin(cx.common.now) => {
                 return ChangeAction::HandOver(to);
             }
             _ if before == Phase::Drain => return ChangeAction::Resume,

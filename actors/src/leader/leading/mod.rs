@@ -653,7 +653,7 @@ impl Leading {
     }
 
     fn advance_member_changes(&mut self, cx: &mut Context<'_>) {
-        match self.members.advance(self.handovers.is_open(), &mut self.replication, cx) {
+        match self.members.advance(&self.handovers, &mut self.replication, cx) {
             ChangeAction::Continue => {}
             ChangeAction::Resume => self.propose(cx),
             ChangeAction::HandOver(to) => self.handovers.begin(to, Fallback::GiveUp, Vec::new(), &self.replication, cx),

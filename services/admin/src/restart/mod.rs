@@ -27,7 +27,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// How long the old process may still respond, because a restart command may return before it has had its effect.
 const OLD_PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempts to hand over a node's leaderships. Each failure may pause a group's writes for an election timeout.
+/// Attempts to hand over a node's leaderships. Each failure may pause a group's writes until it times out.
 const HANDOVER_ROUNDS: u32 = 3;
 
 /// The restart of one node, as planned.

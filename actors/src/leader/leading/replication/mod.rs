@@ -259,7 +259,14 @@ impl Replication {
     /// How long to wait for something that takes as long as this number of commits, one after the other: the configured
     /// timeout, or twice the expected time if that is more.
     pub(super) fn timeout_for(&self, commits: u64, common: &Common) -> Span {
-        Span(self.commit_time.0.saturating_mul(2 * commits)).min(MAX_TIMEOUT).max(common.config.leader_timeout)
+        timeout_of(commits, self.commit_time, common)
+    }
+
+    /// As [`timeout_for`](Self::timeout_for), if every commit needs this follower. It may be much farther away than the
+    /// quorum, or have a slower disk.
+    pub(super) fn timeout_with(&self, node: NodeId, commits: u64, common: &Common) -> Span {
+        let delay = self.followers.get(node).and_then(|follower| follower.accept_time.max(follower.round_trip.mean()));
+        timeout_of(commits, self.commit_time.max(delay.unwrap_or_default()), common)
     }
 
     /// How long the local disk may make no progress. It does not stall if it is as slow as the others, or as slow as
@@ -289,4 +296,8 @@ impl Replication {
         self.log.check();
         self.followers.check(self.log.length());
     }
+}
+
+fn timeout_of(commits: u64, commit_time: Span, common: &Common) -> Span {
+    Span(commit_time.0.saturating_mul(2 * commits)).min(MAX_TIMEOUT).max(common.config.leader_timeout)
 }
