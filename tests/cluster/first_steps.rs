@@ -265,6 +265,7 @@ fn ledger_1_is_only_shown_if_it_is_in_use() {
     let trial_balances = ["ledger trial-balance", "ledger trial-balance --backup copy"];
     for line in trial_balances {
         workdir.refuses(line, 2, "name a ledger with --ledger");
+        workdir.refuses(&format!("{line} --ledger 77"), 2, "ledger 77 is not defined");
     }
 
     for line in ["account create 7", "backup copy"].into_iter().chain(trial_balances) {

@@ -45,10 +45,13 @@ pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalance
         }
     };
     // The zeros of an unused ledger would pass for proof that the real books balance.
-    if args.ledger.is_none() && found.ledger.name.is_none() && found.total.accounts == 0 {
+    if found.ledger.name.is_none() && found.total.accounts == 0 {
         let list = if context.is_some() { "ledger list" } else { "backup verify" };
-        return Err(Failure::usage("name a ledger with --ledger, because the default, ledger 1, is not in use")
-            .hint(format!("`drachma {list}` shows the ledgers")));
+        let problem = match args.ledger {
+            Some(_) => format!("ledger {} is not defined, and has no accounts", found.ledger.number),
+            None => "name a ledger with --ledger, because the default, ledger 1, is not in use".to_owned(),
+        };
+        return Err(Failure::usage(problem).hint(format!("`drachma {list}` shows the ledgers")));
     }
     let shown = found.ledger.name.as_ref().map_or_else(|| found.ledger.number.to_string(), ToString::to_string);
     let outcome = check_balanced(found.total.balance);
