@@ -35,7 +35,7 @@ pub(crate) struct VerifyArgs {
     /// The history
     pub file: PathBuf,
     /// Initial value of every register or key, such as 0; `any` if they may differ
-    #[arg(long, value_name = "VALUE")]
+    #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     pub initial: Option<String>,
 }
 

@@ -277,9 +277,14 @@ fn other_initial(
         let value = display_value(value);
         let usual = display_value(usual);
         let about = if part.about.is_empty() { "the register" } else { &part.about };
+        let any = if registers.keys.len() > 1 {
+            "; if keys may begin with different values, say `--initial any`"
+        } else {
+            ""
+        };
         return Some(Verdict::Unclear(format!(
             "bad if {about} held `{usual}` before the first operation, and good if it held `{value}`{warning}: say \
-             which, with `--initial {value}` or `--initial {usual}`"
+             which, with `--initial {value}` or `--initial {usual}`{any}"
         )));
     }
     None
