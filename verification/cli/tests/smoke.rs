@@ -116,6 +116,23 @@ fn an_interrupted_chaos_run_keeps_its_measurements() {
 }
 
 #[test]
+fn a_simulated_script_refuses_a_witness_instead_of_making_it_a_replica() {
+    let scratch = tempfile::tempdir().unwrap();
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    let sample = std::fs::read_to_string(format!("{root}/cluster.toml")).unwrap();
+    let config = scratch.path().join("cluster.toml");
+    let with_witness = "nodes = [\"n1\", \"n2\"]\nwitness = \"n3\"";
+    std::fs::write(&config, sample.replace(r#"nodes = ["n1", "n2", "n3"]"#, with_witness)).unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_drachma-verification"))
+        .args(["chaos", "run", &format!("{root}/examples/faults/kill-leader.toml"), "--sim", "--config"])
+        .arg(&config)
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && printed.contains("cannot have witnesses"), "{printed}");
+}
+
+#[test]
 fn verify_distinguishes_linearizable_violating_undecided_and_malformed_histories() {
     let scratch = tempfile::tempdir().unwrap();
     let drachma = |arguments: &str| {
@@ -175,6 +192,7 @@ fn verify_distinguishes_linearizable_violating_undecided_and_malformed_histories
     // The verdict depends on the initial value, so `--initial` is required.
     let zero = event(0, "invoke", "write", "3") + &read("0") + &event(0, "ok", "write", "3");
     assert_eq!((verify(&zero, "--initial 0").0, verify(&zero, "--initial nil").0), (Some(0), Some(1)));
+    assert_eq!(verify(&zero, "--initial -1").0, Some(1));
     refused("sim verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
 
     // Nemesis events are skipped; malformed and missing files are refused.

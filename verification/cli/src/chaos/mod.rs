@@ -41,6 +41,7 @@ use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_sim::script::{FOREVER, Script, Verb, Workload};
 use drachma_workload::spec::WorkloadSpec;
 
@@ -174,6 +175,11 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
         && let Some(why) = &script.simulator_only
     {
         return Err(Failure::usage(format!("{file} runs only in the simulator ({why}); add --sim")));
+    }
+    let is_special = |group: &GroupFact| !group.witnesses.is_empty() || !group.read_only.is_empty();
+    if args.sim && settings.initial_map().groups.iter().any(is_special) {
+        return Err(Failure::usage("a simulated script cannot have witnesses or read-only members")
+            .hint("remove them from the configuration, or leave out --sim"));
     }
 
     let seed = args.seed.map_or_else(drachma::id::random_seed, Ok)?;
