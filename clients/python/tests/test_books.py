@@ -268,3 +268,44 @@ async def test_a_decimal_may_have_zeros_beyond_the_scale(books: Books) -> None:
     assert paid == ["5", "6", "invalid_amount"]
     for lossy in [leg("ISK", "40.5"), leg("CHF", "1.505"), leg("CHF", "40"), Leg("ISK", "bank", "zeros", "40.0")]:
         assert await told(books.pay("zeros-4", [lossy])) == "refused invalid_amount"
+
+
+async def test_a_bad_amount_is_named_beside_a_whole_decimal(books: Books) -> None:
+    await books.define("ISK", scale=0)
+
+    def paying(text: str) -> list[Leg]:
+        return [Leg(ledger, "bank", "b", Decimal(amount)) for ledger, amount in map(str.split, text.split(", "))]
+
+    for text, message in {
+        "CHF 40.00, CHF 1.234": "/transfers/1/amount: 1.234 has more than",
+        "CHF 40.00, CHF 5": "/transfers/1/amount: 5 needs a point",
+        "ISK 40.00, ISK 1.5": "/transfers/1/amount: 1.5 has a point",
+        "CHF 40.00, ISK 40.00, CHF 1.234": "/transfers/2/amount: 1.234 has more than",
+        "ISK 40.00, CHF 40.00, ISK 1.5": "/transfers/2/amount: 1.5 has a point",
+    }.items():
+        with pytest.raises(Refused, match=message):
+            await books.pay("blame", paying(text))
+        assert message in str(*await books.batch([Payment("blame", paying(text))]))
+
+    for ledger, most, message in [
+        ("CHF", Decimal("51.234"), "51.234 has more than"),
+        ("CHF", Decimal(50), "50 needs a point"),
+        ("ISK", Decimal("51.5"), "51.5 has a point"),
+    ]:
+        with pytest.raises(Refused, match=message):
+            await books.transaction_page(ledger=ledger, min_amount=Decimal("40.00"), max_amount=most)
+        bounds = [Bound(ledger, "bank", at_least=Decimal("-40.00")), Bound(ledger, "bank", at_most=most)]
+        with pytest.raises(Refused, match=message):
+            await books.pay("blame", paying(f"{ledger} 40.00"), conditions=bounds)
+
+    with pytest.raises(Refused, match="negative"):
+        await books.transaction_page(ledger="CHF", min_amount=Decimal("40.00"), max_amount=Decimal("-5.00"))
+    with pytest.raises(Refused, match=r"/update/0/overdraft_limit: .*negative"):
+        await books.pay("blame", paying("CHF 40.00"), update=[Update("CHF", "b", overdraft_limit=Decimal("-5.00"))])
+
+
+async def test_a_negative_zero_is_zero(books: Books) -> None:
+    await books.define("ISK", scale=0)
+    await books.create("ISK", "bank", rule="none")
+    zeros = [Leg(ledger, "bank", "nil", Decimal("0.00") * -1) for ledger in ("CHF", "ISK")]
+    assert await told(books.pay("nil", zeros, create=[Create("CHF", "nil"), Create("ISK", "nil")])) == "0.00 0"

@@ -137,6 +137,8 @@ def _amount(amount: Amount | None, field: str) -> str:
     if type(amount) is int and amount.bit_length() <= 256:
         return str(amount)
     if isinstance(amount, Decimal) and amount.is_finite() and abs(amount.adjusted()) <= 80:
+        # Arithmetic can give -0, which nodes refuse as negative.
+        amount = amount or amount.copy_abs()
         # Arithmetic leaves zeros at the end, which may exceed the scale. A point is never added: 5000 may mean cents.
         whole, point, fraction = format(amount, "f").partition(".")
         if fraction := fraction.rstrip("0"):
@@ -153,20 +155,25 @@ def drop_points(body: Any, error: DrachmaError) -> bool:
     """
     if error.code != "invalid_amount" or error.problem is None:
         return False
-    culprit = re.search(r"/(amounts|transfers|update|conditions)/(\d+)", error.problem.get("pointer", ""))
-    if culprit is None:
-        # The amounts of a filter.
-        places = [(body, name) for name in body]
-    elif culprit[1] == "amounts":
-        places = [(body["amounts"], int(culprit[2]))]
+    pointer = re.search(r"/(amounts|transfers|update|conditions)/(\d+)", error.problem.get("pointer", ""))
+    kind, index = (pointer[1], int(pointer[2])) if pointer else ("filter", 0)
+    if kind == "filter":
+        suspects, places = list(body.values()), [(body, name) for name in body]
+    elif kind == "amounts":
+        suspects, places = [body[kind][index]], [(body[kind], index)]
     else:
-        ledger = body[culprit[1]][int(culprit[2])].get("ledger")
+        suspects, ledger = list(body[kind][index].values()), body[kind][index].get("ledger")
         parts = [part for name in ("transfers", "update", "conditions") for part in body.get(name, [])]
         places = [(part, name) for part in parts if part.get("ledger") == ledger for name in part]
+    # A filter can have two bounds, and only the detail says which one was refused.
+    culprits = [it for it in suspects if error.problem.get("detail", "").startswith(f"{it} ")] or suspects
+    # If the point is not at fault, a retry would blame a valid amount. Only a condition takes a negative one.
+    if not any(isinstance(it, _Whole) and (kind == "conditions" or not it.startswith("-")) for it in culprits):
+        return False
     places = [(part, name) for part, name in places if isinstance(part[name], _Whole)]
     for part, name in places:
         part[name] = part[name].removesuffix(".0")
-    return bool(places)
+    return True
 
 
 def as_bytes(data: Data, field: str) -> bytes:
