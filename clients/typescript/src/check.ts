@@ -13,8 +13,30 @@ export function checkOptions(options: object, known: readonly string[]): void {
   if (unknown !== undefined) refuse(`there is no option \`${unknown}\`; expected one of ${known.join(", ")}`);
 }
 
+/** Returns an object, unless it has a field that JSON and `...` leave out, such as a getter of its class. */
+export function withOwnFields<T>(name: string, value: T): T {
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return value;
+  const sent = new Set(Object.keys(value));
+  for (let owner = value; owner && owner !== Object.prototype; owner = Object.getPrototypeOf(owner)) {
+    for (const field of Object.getOwnPropertyNames(owner)) {
+      // Such names belong to the runtime or a framework, like `__proto__` and Vue's `__ob__`.
+      if (sent.has(field) || field.startsWith("__")) continue;
+      if (["undefined", "function"].includes(typeof value[field as keyof T])) continue;
+      refuse(`\`${name}\` must be a plain object; its \`${field}\` is inherited or not enumerable, and would be lost`);
+    }
+  }
+  return value;
+}
+
+/** The items of an array or another iterable. `Array.from` alone would take any other object for an empty list. */
+export function listOf<T>(name: string, items: Iterable<T>): T[] {
+  if (typeof items !== "object" || !items?.[Symbol.iterator]) refuse(`\`${name}\` must be an array`);
+  return Array.from(items);
+}
+
 /** Refuses a request in which a missing value or a word stands where an amount or a term belongs. */
-export function checkForms({ transfers, hold, update }: api.TransactionRequest): void {
+export function checkForms(request: api.TransactionRequest): void {
+  const { transfers, hold, update } = request;
   // JSON leaves out a pair whose value is `undefined`, so data that the caller means to delete would stay.
   if (Array.isArray(update)) for (const it of update) pairs("metadata", it?.metadata ?? {});
   if (
@@ -28,6 +50,10 @@ export function checkForms({ transfers, hold, update }: api.TransactionRequest):
   }
   if (hold && hold.seconds === undefined && hold.expires === undefined) {
     refuse("a hold needs `seconds`, at least 1, or `expires: false`");
+  }
+  // A proxy or `toJSON` can hide a field from `withOwnFields`, and without this one the payment would be posted.
+  if (hold && !JSON.parse(JSON.stringify(request, unchanged)).hold) {
+    refuse("the request must be a plain object; its `hold` is missing from its JSON");
   }
 }
 
@@ -74,5 +100,5 @@ export function unchanged(name: string, value: unknown): unknown {
   if (typeof value === "string" && /\p{Surrogate}/u.test(value)) refuse(`\`${name}\` has half of a surrogate pair`);
   if (value instanceof Date && Number.isNaN(value.getTime())) refuse(`\`${name}\` is an invalid date`);
   if (value instanceof Map) refuse(`\`${name}\` must be a plain object; a Map would be sent empty`);
-  return value;
+  return withOwnFields(name || "request", value);
 }

@@ -1,7 +1,7 @@
 // The client: one method for each request of the HTTP API.
 
 import { type ChangeStream, type ChangesOptions, type EventStream, type EventsOptions, Stream } from "./changes.js";
-import { checkForms, copyBatchItem, pairs, unchanged, withAmounts } from "./check.js";
+import { checkForms, copyBatchItem, listOf, pairs, unchanged, withAmounts, withOwnFields } from "./check.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
 import { Keys } from "./keys.js";
 import { checkName } from "./names.js";
@@ -141,25 +141,24 @@ export class Drachma {
   }
 
   /** Posts a hold, in `full` or by `amounts`, and releases the rest. `name` is the capture's own. Throws like `pay`. */
-  async capture(name: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(name, path`/transactions/${of}/capture`, withAmounts(request), options);
+  async capture(name: string, request: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    const { of, ...body } = withOwnFields("request", request);
+    return this.#transact(name, path`/transactions/${of}/capture`, withAmounts(body), options);
   }
 
   /** Releases a hold. `name` is the release's own. Throws like `pay`. */
-  async release(
-    name: string,
-    { of, ...request }: Of & api.TransactionRequest,
-    options?: CallOptions,
-  ): Promise<Receipt> {
-    return this.#transact(name, path`/transactions/${of}/release`, request, options);
+  async release(name: string, request: Of & api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
+    const { of, ...body } = withOwnFields("request", request);
+    return this.#transact(name, path`/transactions/${of}/release`, body, options);
   }
 
   /**
    * Pays back a payment or a capture, in `full` or by `amounts`. All reversals of a transfer together never exceed it.
    * `name` is the reversal's own. Throws like `pay`.
    */
-  async reverse(name: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
-    return this.#transact(name, path`/transactions/${of}/reverse`, withAmounts(request), options);
+  async reverse(name: string, request: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    const { of, ...body } = withOwnFields("request", request);
+    return this.#transact(name, path`/transactions/${of}/reverse`, withAmounts(body), options);
   }
 
   /**
@@ -178,7 +177,7 @@ export class Drachma {
    * @throws `RefusedError` if the batch is refused as a whole, so that none of it had an effect.
    */
   async batch(transactions: readonly api.BatchItem[], options?: CallOptions): Promise<BatchOutcome[]> {
-    let open = Array.from(transactions, (item, index) => ({ item: copyBatchItem(item, index), index }));
+    let open = listOf("transactions", transactions).map((item, index) => ({ item: copyBatchItem(item, index), index }));
     const call = new Call(this.#transport, options);
     const outcomes: BatchOutcome[] = [];
     try {

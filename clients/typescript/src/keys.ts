@@ -1,6 +1,6 @@
 // The calls on keys.
 
-import { checkOptions, refuse } from "./check.js";
+import { checkOptions, listOf, refuse, withOwnFields } from "./check.js";
 import { ResultLostError } from "./errors.js";
 import {
   type Data,
@@ -120,14 +120,14 @@ export class Keys {
   async transact(operations: KeyOperations, options: WriteOptions = {}): Promise<KeyCommit> {
     checkOptions(options, WRITE_OPTIONS);
     // A node refuses the members that it does not know, such as a misspelt `conditions`.
-    const { conditions = [], writes = [], reads = [], ...unknown } = operations;
+    const { conditions = [], writes = [], reads = [], ...unknown } = withOwnFields("operations", operations);
     const items = {
-      conditions: conditions.map(item),
-      writes: writes.map(item),
-      reads: reads.map((key) => item({ key })),
+      conditions: listOf("conditions", conditions).map(item),
+      writes: listOf("writes", writes).map(item),
+      reads: listOf("reads", reads).map((key) => item({ key })),
     };
     // A replay may lack the reads, so a transaction that only reads is better made again.
-    const write = writes.length > 0 && { writes: true, headers: once(options.idempotencyKey) };
+    const write = items.writes.length > 0 && { writes: true, headers: once(options.idempotencyKey) };
     const done = await this.#requests.send<api.KeyTransactionResult>(
       { method: "POST", path: "/keys", body: { ...items, ...unknown }, ...write },
       options,
@@ -178,7 +178,7 @@ function headersOf(options: PutOptions): Record<string, string> {
 /** A condition, write or read as JSON, with its keys and values as hexadecimal digits. */
 function item(given: { key: Data; hex?: boolean }): object {
   const json: Record<string, unknown> = { hex: true };
-  for (const [name, value] of Object.entries(given) as [string, never][]) {
+  for (const [name, value] of Object.entries(withOwnFields("item", given)) as [string, never][]) {
     if (["key", "equals", "not_equals", "put", "append", "swap"].includes(name)) {
       json[name] = given.hex && typeof value === "string" ? value : bytesOf(name, value).toHex();
     } else if (name === "revision") {

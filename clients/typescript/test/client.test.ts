@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
+import { runInNewContext } from "node:vm";
 import { AlreadyCommittedError, Drachma, DrachmaError, NotFinalError, RefusedError, withHome } from "drachma";
 import { type Response, fake } from "./fake.ts";
 
@@ -190,6 +191,78 @@ test("a batch takes whatever a payment takes: proxies, and amounts with toJSON",
   for (const items of [new Proxy([new Proxy({ id: "k", ...payment }, {})], {}), [{ id: "k", transfers }]]) {
     assert.equal((await drachma.batch(items))[0]?.receipt?.id, "k");
     assert.deepEqual(JSON.parse(seen.at(-1)!.body), { transactions: [{ id: "k", ...payment }] });
+  }
+});
+
+test("only an iterable counts as a list", async (t) => {
+  const { drachma, seen } = await fake(t, [{ body: { results: [] } }]);
+  const item = { id: "k", ...payment };
+  for (const bad of [{ transactions: [item] }, item, Promise.resolve([item]), "", 1, null] as never[]) {
+    await assert.rejects(drachma.batch(bad), { name: "RefusedError", message: /`transactions` must be an array/ });
+    for (const name of ["conditions", "writes", "reads"]) {
+      await assert.rejects(drachma.keys.transact({ [name]: bad }), new RegExp(`\`${name}\` must be an array`));
+    }
+  }
+  assert.deepEqual([await drachma.batch([]), seen.length], [[], 0]);
+  assert.equal((await drachma.batch([item].values() as never))[0]?.id, "k");
+  await drachma.keys.transact({ writes: new Set([{ key: "k", add: 1 }]) as never });
+  assert.ok(seen.at(-1)?.request.headers["idempotency-key"]);
+});
+
+test("a field that JSON would leave out is refused, at any depth", async (t) => {
+  const { drachma, seen } = await fake(t, named("committed"));
+  const hold = { seconds: 60 };
+  const conditions = [{ key: "k", exists: true }];
+  const hiders = [
+    (own: object, name: string, value: unknown) => {
+      class Base {
+        get [name]() {
+          return value;
+        }
+      }
+      return Object.assign(new (class extends Base {})(), own);
+    },
+    (own: object, name: string, value: unknown) => Object.assign(Object.create({ [name]: value }), own),
+    (own: object, name: string, value: unknown) => Object.defineProperty({ ...own }, name, { value }),
+  ] as ((own: object, name: string, value: unknown) => never)[];
+  for (const hide of hiders) {
+    for (const call of [
+      () => drachma.pay("k", hide(payment, "hold", hold)),
+      () => drachma.pay("k", new Proxy(hide(payment, "conditions", conditions), {})),
+      () => drachma.pay("k", { transfers: [hide(payment.transfers[0]!, "code", 7)] }),
+      () => drachma.batch([hide({ id: "k", ...payment }, "hold", hold)]),
+      () => drachma.capture("k", hide({ of: "x", full: true }, "conditions", conditions)),
+      () => drachma.release("k", hide({ of: "x" }, "conditions", conditions)),
+      () => drachma.reverse("k", hide({ of: "x", full: true }, "conditions", conditions)),
+      () => drachma.closePeriod("EUR", hide({ before: "2026-01-01" }, "dry_run", true)),
+      () => drachma.transactions({ metadata: hide({}, "customer", "a") }).page(),
+      () => drachma.keys.transact(hide({}, "condition", conditions)),
+      () => drachma.keys.transact({ writes: [hide({ key: "k", put: "v" }, "ttlMs", 1000)] }),
+    ]) {
+      await assert.rejects(call, { name: "RefusedError", message: /is inherited or not enumerable/ }, String(call));
+    }
+  }
+  const virtual = new Proxy(payment, { get: (target, name) => (name === "hold" ? hold : Reflect.get(target, name)) });
+  for (const request of [virtual, { hold, toJSON: () => payment }]) {
+    await assert.rejects(drachma.pay("k", request), /`hold` is missing from its JSON/);
+  }
+  assert.equal(seen.length, 0);
+
+  class Order {
+    transfers = payment.transfers;
+    hold = hold;
+    total() {}
+  }
+  const held = { ...payment, hold };
+  const foreign = runInNewContext(`(${JSON.stringify(held)})`);
+  for (const request of [
+    new Order(),
+    new Proxy(new Order(), {}),
+    foreign,
+    Object.create({ hold, toJSON: () => held }),
+  ]) {
+    await drachma.pay("k", request);
+    assert.deepEqual(JSON.parse(seen.at(-1)!.body), held);
   }
 });
 
