@@ -1,6 +1,7 @@
 //! Damage that no request reads is found, reported and repaired, and a failing disk is replaced.
 
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -45,21 +46,24 @@ pub(crate) fn history(cluster: &TestCluster, node: NodeId) -> Vec<PathBuf> {
     linked.into_iter().max_by_key(slot).map_or_else(Vec::new, |directory| entries_named(&directory, "", ".rows"))
 }
 
-pub(crate) fn flip(path: &Path, offset: u64) {
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).unwrap();
+/// Flips a bit in a file. Returns the damaged contents, because a node may replace them before they can be read.
+pub(crate) fn flip(path: &Path, offset: u64) -> Vec<u8> {
+    let mut file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let mut contents = Vec::new();
+    file.read_to_end(&mut contents).unwrap();
     let modified = file.metadata().unwrap().modified().unwrap();
-    file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
+    let byte = &mut contents[usize::try_from(offset).unwrap()];
+    *byte ^= 4;
+    file.write_all_at(&[*byte], offset).unwrap();
     // Bit rot does not change the modification time, so only a read can find the damage.
     file.set_modified(modified).unwrap();
+    contents
 }
 
 /// Damages a file, and waits until the node has replaced it, or no longer has it.
 fn damage_and_await_repair(path: &Path, offset: u64) {
-    flip(path, offset);
-    let damaged = fs::read(path).ok();
-    wait_until(&format!("{} is repaired", path.display()), || damaged.is_none() || fs::read(path).ok() != damaged);
+    let damaged = flip(path, offset);
+    wait_until(&format!("{} is repaired", path.display()), || !fs::read(path).is_ok_and(|now| now == damaged));
 }
 
 /// Gives a node a snapshot of each group, by damaging the segment that it is writing.
@@ -95,7 +99,14 @@ fn every_kind_of_file_is_scrubbed_and_repaired_and_a_failing_disk_is_replaced() 
     cluster.assert_cli(0, "status", "disk damage was repaired");
     assert!(cluster.log(NODES[0]).lines().any(|line| line.contains("WARN") && line.contains("disk_damaged")));
 
-    for name in ["identity", "twins/identity", "map", "twins/map", "summary", "promises/g1"] {
+    for name in ["identity", "twins/identity", "map", "twins/map"] {
+        // A repair writes all four again, this one last. Damage that is done meanwhile would vanish unseen.
+        let written_last = || fs::read(n1.join("twins/map")).unwrap();
+        let before = written_last();
+        damage_and_await_repair(&n1.join(name), 40);
+        wait_until("the repair has ended", || written_last() != before);
+    }
+    for name in ["summary", "promises/g1"] {
         damage_and_await_repair(&n1.join(name), 40);
     }
     for folder in ["snapshots", "twins"] {
