@@ -1,7 +1,7 @@
 //! Planted bugs are found, in seeds that pass without them.
 
 use drachma_sim::bugs::Bug;
-use drachma_sim::checkers::ViolationClass;
+use drachma_sim::checkers::{Violation, ViolationClass};
 use drachma_sim::plan::Plan;
 use drachma_sim::planted::{HuntResult, PlantedBugGuard, Seeds, find_seed, hunt};
 use drachma_sim::roles::REAL;
@@ -129,7 +129,12 @@ fn the_bugs_of_names_are_found() {
 fn the_bugs_of_payments_are_found_by_their_checker() {
     for bug in Bug::ALL.iter().filter(|bug| (Bug::ReversalIgnoresSlot..=Bug::HoldReversed).contains(bug)) {
         let found = find_seed(&REAL, *bug, seeds(0, SEEDS_PER_BUG));
-        assert_eq!(found.map(|(_, violation)| violation.checker), Some("payments"), "{}", bug.name());
+        let is_expected = |violation: &Violation| match bug {
+            // Clients cannot see what a source held at the commit. Only the serial order shows that.
+            Bug::SourceSkipped => violation.checker == "cut" && violation.text.contains("a later source pays"),
+            _ => violation.checker == "payments",
+        };
+        assert!(found.as_ref().is_some_and(|(_, violation)| is_expected(violation)), "{}: {found:?}", bug.name());
     }
 }
 
