@@ -15,7 +15,7 @@ for script in verification/gate/*.sh; do source "$script"; done
 seed=${DRACHMA_SEED:-$((0x$(git rev-parse --short=7 HEAD 2>/dev/null || echo 1)))}
 
 # A lane runs its steps in order, beside the other lanes, at the given niceness. Elections fail on an overloaded machine, so
-# only one lane at a time starts clusters, and no simulation runs beside it.
+# only one lane at a time starts clusters. They wait for much of their time, and the nicest lanes use only what they leave.
 gate() {
   run_steps build
   require build
@@ -25,14 +25,10 @@ gate() {
   wait_for_lanes
   require optimised
 
-  run_steps clusters slow-clusters
-
-  lane 0 faults examples growth python clients openapi console
-  lane 19 size lints docs
-  wait_for_lanes
-
-  lane 0 simulations seeds
-  lane 0 models scripts
+  lane 0 clusters slow-clusters faults examples growth python clients openapi console
+  # The lints come late because they hold cargo's lock, which the first two steps above need.
+  lane 19 simulations seeds size lints docs
+  lane 19 models
   wait_for_lanes
 }
 
@@ -45,7 +41,7 @@ case ${1:-gate} in
   gate) gate ;;
   full)
     gate
-    run_steps timed slow-tests generated scenarios disks rot release upgrade containers packages kubernetes life
+    run_steps timed slow-tests generated scripts scenarios disks rot release upgrade containers packages kubernetes life
     run_steps cost flood memory large fuzzers many-seeds large-models random-tests planted
     ;;
   *) run_steps "$@" ;;

@@ -117,7 +117,7 @@ fn the_scenarios_have_every_fault_and_every_workload_most_of_them_on_real_proces
     }
 }
 
-// `check.sh` runs every scenario in the simulator.
+// `./check.sh scripts` runs every scenario in the simulator.
 #[test]
 fn two_simulated_runs_of_a_scenario_are_equal() {
     let (file, script) = scenarios().into_iter().find(|(file, _)| file.ends_with("storm.toml")).expect("it is there");
