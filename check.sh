@@ -2,7 +2,7 @@
 # Runs the checks of the repository, and changes none of its files.
 #
 #   ./check.sh quick     format, lints, `cargo test --workspace` and rustdoc
-#   ./check.sh           the gate, which every change must pass: also clusters, simulations, models and clients
+#   ./check.sh           the gate, which every change must pass: also clusters, simulations, models and each client's own tests
 #   ./check.sh full      before a release: also slow checks that rarely find anything, and bounds on real time
 #   ./check.sh STEP...   only these steps, such as `./check.sh clusters seeds`; `./check.sh list` names them
 #
@@ -25,7 +25,7 @@ gate() {
   wait_for_lanes
   require optimised
 
-  lane 0 clusters slow-clusters faults examples growth python clients openapi console
+  lane 0 clusters slow-clusters faults examples growth python openapi console
   # The lints come late because they hold cargo's lock, which the first two steps above need.
   lane 19 simulations seeds size lints docs
   lane 19 models
@@ -41,7 +41,7 @@ case ${1:-gate} in
   gate) gate ;;
   full)
     gate
-    run_steps timed slow-tests generated scripts scenarios disks rot release upgrade containers packages kubernetes life
+    run_steps timed slow-tests clients generated scripts scenarios disks rot release upgrade containers packages kubernetes life
     run_steps cost flood memory large fuzzers many-seeds large-models random-tests planted
     ;;
   *) run_steps "$@" ;;

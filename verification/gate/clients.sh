@@ -2,6 +2,8 @@
 #
 # If DRACHMA_VENV is the absolute path of a Python environment, the Python steps use it, and never skip.
 
+venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
+
 # So that pytest gives the reasons for its skips.
 export PYTEST_ADDOPTS="${PYTEST_ADDOPTS:-} -rfEs"
 
@@ -17,28 +19,27 @@ step_go() {
   (cd clients/go && export CGO_ENABLED=0 && diff <(gofmt -d .) /dev/null && go test -count=1 -v | grep -vE '^ *(===|--- PASS)')
 }
 
+# The Python client, and the lints of all other Python scripts.
 step_python() {
   if [ -z "${DRACHMA_VENV:-}" ] && ! "${PYTHON:-python3}" -c 'import ensurepip' 2>/dev/null; then
     skip "there is no python3 with venv"
   fi
   build_optimised
   DRACHMA_BIN=$(realpath "$drachma") clients/python/check.sh
+  local scripts=(bench clients/tests clients/generate.py deploy examples/postgres)
+  "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
+  "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
 }
 
 # The cases that all four clients share, and the code of the recipes. It uses what the steps python and typescript have built.
 step_clients() {
-  local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   [ -x "$venv/bin/pytest" ] || skip "run the step python first"
   build_optimised
-  local scripts=(bench clients/tests clients/generate.py deploy examples/postgres)
-  "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
-  "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml "${scripts[@]}"
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k 'not generate'
 }
 
 # The Java client of docs/guides/http.md#generate-a-client.
 step_generated() {
-  local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   command -v javac >/dev/null && [ -x "$venv/bin/pytest" ] || skip "it needs javac, and the step python"
   "$venv/bin/pip" install --quiet --disable-pip-version-check openapi-generator-cli==7.26.0
   build_optimised
