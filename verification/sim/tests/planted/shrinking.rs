@@ -118,8 +118,10 @@ impl SimulatedRoleFactory for Mutants {
 
 /// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure,
 /// and shrinking repeats that wait for each step that it keeps. So these runs are small from the start, which only
-/// makes a tenth harder to reach.
-const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0,delays=0";
+/// makes a tenth harder to reach. They also leave out the activities that extend the time to recover.
+const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,payments=0,stream=0,audits=0,delays=0,\
+                     controls=0,members=0,shard-moves=0,account-moves=0,new-groups=0,policies=0,damage=0,upgrade=0,\
+                     disasters=0";
 
 /// Finds a failing seed and shrinks it. Returns the number of events after and before shrinking.
 fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> (u64, u64) {
