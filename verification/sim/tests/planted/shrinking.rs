@@ -3,15 +3,18 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use drachma_actors::role::{Effect, Effects, Input, Message, Role};
+use drachma_actors::role::{Effect, Effects, Input, LastState, Message, Role, RoleSummary};
 use drachma_ledger::{Genesis, Ledger};
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Request, Response, TransfersDone};
 use drachma_protocol::message::command::Command;
+use drachma_protocol::message::damage::DamageStatus;
+use drachma_protocol::message::load::{DiskUse, Measurement};
+use drachma_protocol::message::operator::LeaderStatus;
 use drachma_protocol::message::txn::{Vote, VoteKind};
-use drachma_protocol::time::Time;
+use drachma_protocol::time::{Date, Time};
 use drachma_sim::bugs::{Bug, BugImpact};
 use drachma_sim::faults::Swarm;
 use drachma_sim::node::{RoleInit, SimulatedRole, SimulatedRoleFactory};
@@ -29,6 +32,8 @@ const PLANTED: &[&str] =
 /// Bugs made here by changing the effects of the real roles.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Mutant {
+    /// Nothing is changed. A run that also fails with this has not found its bug.
+    Harmless,
     /// A node does not recover the last entry that it had accepted.
     LastEntryForgotten,
     /// A coordinator never sends its decision to the participants.
@@ -53,6 +58,8 @@ struct Tampered {
     mutant: Mutant,
 }
 
+// A method that is left to its default would be a second bug.
+#[deny(clippy::missing_trait_methods)]
 impl Role for Tampered {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         let mut real = Effects::new(self.me);
@@ -70,6 +77,11 @@ impl Role for Tampered {
                     let vote = Vote { vote: VoteKind::Yes, ..vote.clone() };
                     effects.push(Effect::Send { to: *to, message: Message::Txn(TxnMessage::Vote(vote)) });
                 }
+                (Effect::Send { to, message: Message::Txn(TxnMessage::BundleVote(votes)) }, Mutant::AlwaysYes) => {
+                    let mut votes = votes.clone();
+                    votes.refused.clear();
+                    effects.push(Effect::Send { to: *to, message: Message::Txn(TxnMessage::BundleVote(votes)) });
+                }
                 (Effect::Reply { to, response: Response::Transfers(_) }, Mutant::RejectionHidden) => {
                     effects.reply(*to, Response::Transfers(TransfersDone { items: Vec::new() }));
                 }
@@ -81,14 +93,60 @@ impl Role for Tampered {
     fn deadline(&self) -> Option<Time> {
         self.role.deadline()
     }
+
+    fn finish_start(&mut self) -> u64 {
+        self.role.finish_start()
+    }
+
+    fn last_state(&self) -> LastState {
+        self.role.last_state()
+    }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl SimulatedRole for Tampered {
     fn ledger(&self) -> Option<&Ledger> {
         self.role.ledger()
     }
+
+    fn date(&self, now: Time) -> Option<Date> {
+        self.role.date(now)
+    }
+
+    fn diverged_nodes(&self) -> &[NodeId] {
+        self.role.diverged_nodes()
+    }
+
+    fn status(&self) -> Option<LeaderStatus> {
+        self.role.status()
+    }
+
+    fn measure(&mut self, now: Time) -> Option<Measurement> {
+        self.role.measure(now)
+    }
+
+    fn disk(&self, node: NodeId) -> Option<DiskUse> {
+        self.role.disk(node)
+    }
+
+    fn corrupt_state(&mut self) {
+        self.role.corrupt_state();
+    }
+
+    fn damage_status(&self) -> DamageStatus {
+        self.role.damage_status()
+    }
+
+    fn state_summary(&self) -> RoleSummary {
+        self.role.state_summary()
+    }
+
+    fn may_vote(&self) -> bool {
+        self.role.may_vote()
+    }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl SimulatedRoleFactory for Mutants {
     fn start(&self, mut init: RoleInit) -> Vec<(RoleKind, Box<dyn SimulatedRole>)> {
         let mutant = self.mutant;
@@ -111,9 +169,17 @@ impl SimulatedRoleFactory for Mutants {
         self.real.genesis(group)
     }
 
+    fn parts(&self) -> usize {
+        self.real.parts()
+    }
+
     fn role_for(&self, request: &Request) -> RoleKind {
         self.real.role_for(request)
     }
+}
+
+fn mutated_roles(mutant: Mutant) -> impl Fn(&Swarm) -> Box<dyn SimulatedRoleFactory> + Sync {
+    move |swarm| Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
 }
 
 /// The runs for bugs with which clusters get stuck. Their clients retry for minutes before that counts as a failure,
@@ -123,8 +189,16 @@ const SMALL: &str = "groups=2,clients=2,operations=10,batch=2,safety=5s,books=0,
                      controls=0,members=0,shard-moves=0,account-moves=0,new-groups=0,policies=0,damage=0,upgrade=0,\
                      disasters=0";
 
-/// Finds a failing seed and shrinks it. Returns the number of events after and before shrinking.
-fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> (u64, u64) {
+#[derive(Debug)]
+struct Failure {
+    /// The plan that found it.
+    first_plan: Plan,
+    first_events: u64,
+    shrunk_events: u64,
+}
+
+/// Finds a failing seed and shrinks it.
+fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) -> Failure {
     let never = AtomicBool::new(false);
     let with: Overrides = if gets_stuck { SMALL } else { "delays=0" }.parse().expect("it is allowed");
     let found = (0..2000).map(|seed| Plan { seed, with: with.clone() }).find_map(|plan| {
@@ -148,7 +222,7 @@ fn find_and_shrink(name: &str, simulation: &Simulation<'_>, gets_stuck: bool) ->
         shrunk.runs,
         shrunk.plan
     );
-    (shrunk.events, shrunk.before)
+    Failure { first_plan: plan, first_events: shrunk.before, shrunk_events: shrunk.events }
 }
 
 #[test]
@@ -168,12 +242,13 @@ fn a_shrunk_failure_has_at_most_a_tenth_of_the_events() {
         ("rejection-hidden", Mutant::RejectionHidden),
     ] {
         let _planting = PlantedBugGuard::new(None);
-        let role_factory = |swarm: &Swarm| -> Box<dyn SimulatedRoleFactory> {
-            Box::new(Mutants { real: RealRoles::new(swarm.shape.clone()), mutant })
-        };
-        let simulation = Simulation { role_factory: &role_factory, ..REAL };
-        results.push((name, find_and_shrink(name, &simulation, mutant == Mutant::DecisionKept)));
+        let simulation = Simulation { role_factory: &mutated_roles(mutant), ..REAL };
+        let failure = find_and_shrink(name, &simulation, mutant == Mutant::DecisionKept);
+        let harmless = Simulation { role_factory: &mutated_roles(Mutant::Harmless), ..REAL };
+        let control = harmless.run_plan(&failure.first_plan, TraceRetention::NOTHING, u64::MAX);
+        assert!(control.verdict.violation().is_none(), "{name}: {} also fails without the bug", failure.first_plan);
+        results.push((name, failure));
     }
-    let small = results.iter().filter(|(_, (events, before))| events * 10 <= *before).count();
+    let small = results.iter().filter(|(_, failure)| failure.shrunk_events * 10 <= failure.first_events).count();
     assert!(small >= 5, "only {small} are a tenth or less: {results:?}");
 }
