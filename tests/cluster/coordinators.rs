@@ -9,7 +9,7 @@ use drachma_client::{Client, Status};
 use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
 use drachma_protocol::message::command::{Command, CommandKind, EntryContent};
 use drachma_protocol::model::{Reason, Transfer};
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::runtime::Builder;
 
 use crate::support::load::{Load, LoadPlan, outcomes};
@@ -54,12 +54,12 @@ fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transf
     let mut cluster =
         TestCluster::by_range("a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transfer");
     let mut sent = warm_up(&mut cluster);
-    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
-        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
+    let mut rounds = Rounds::new(5);
+    while let Some(sending) = rounds.next_transfer(&mut cluster) {
         let client = cluster.client.clone();
         // The client has found the leader before the others are paused.
         assert!(cluster.block_on(client.read(sending.debit, None)).account.is_ok());
-        let answer = lose_coordinator(&mut cluster, &sending, |cluster, _| {
+        let answer = rounds.lose_coordinator(&mut cluster, &sending, |cluster, _| {
             cluster.runtime.spawn(async move { client.transfer(sending, None).await })
         });
         let answer = cluster.block_on(answer).unwrap();
@@ -96,10 +96,10 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
         TestCluster::by_range("a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_for_ever");
     let mut sent = warm_up(&mut cluster);
     let mut cancelled = Vec::new();
-    for round in 0..env_number("DRACHMA_ROUNDS", 2) {
-        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
+    let mut rounds = Rounds::new(2);
+    while let Some(sending) = rounds.next_transfer(&mut cluster) {
         let (go, thread) = impatient_client(&cluster, sending);
-        lose_coordinator(&mut cluster, &sending, |_, _| go.send(()).unwrap());
+        rounds.lose_coordinator(&mut cluster, &sending, |_, _| go.send(()).unwrap());
         let (status, took) = thread.join().unwrap();
         assert!(matches!(status, Status::Unknown | Status::Unavailable), "{status:?}");
         assert!(took < time_limit(Duration::from_secs(1)), "the client was told after {took:?}");
@@ -132,9 +132,9 @@ fn a_deadline_shorter_than_the_failover_ends_in_unknown_and_a_cancel_is_final_fo
 fn a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt() {
     let mut cluster = TestCluster::by_range("a_coordinator_lost_together_with_its_client_leaves_nothing_in_doubt");
     let mut sent = warm_up(&mut cluster);
-    for round in 0..env_number("DRACHMA_ROUNDS", 5) {
-        let sending = transfer(cluster.rng.next_u128(), 1 + u128::from(round), 3001, 1);
-        lose_coordinator(&mut cluster, &sending, |cluster, leader| {
+    let mut rounds = Rounds::new(5);
+    while let Some(sending) = rounds.next_transfer(&mut cluster) {
+        rounds.lose_coordinator(&mut cluster, &sending, |cluster, leader| {
             cluster.raw_client(leader).send_request(1, COORDINATOR.0, batch(CommandKind::TransfersAcross, &[sending]));
         });
         let participant_leader = cluster.await_leader(PARTICIPANT, None);
@@ -168,39 +168,84 @@ fn warm_up(cluster: &mut TestCluster) -> Vec<(Transfer, Status)> {
     sent
 }
 
-/// Pauses the coordinator's followers, so that its leader cannot even get a Begin chosen. Then `send` sends a request
-/// to that leader, which is killed when the participant has voted. The followers are killed too, because Begin may be
-/// waiting in their sockets, and they elect one of them before the old leader comes back.
-fn lose_coordinator<T>(
-    cluster: &mut TestCluster,
-    sending: &Transfer,
-    send: impl FnOnce(&TestCluster, NodeId) -> T,
-) -> T {
-    let killed = cluster.await_leader(COORDINATOR, None);
-    let at = (PARTICIPANT, cluster.await_leader(PARTICIPANT, None));
-    let others: Vec<NodeId> = cluster.members(COORDINATOR).into_iter().filter(|node| *node != killed).collect();
-    for node in &others {
-        kill_process(cluster.process(*node), Signal::STOP).unwrap();
+/// Counts the rounds in which the coordinator was lost after the participant's vote.
+///
+/// A leader steps down 250 ms after its followers are paused. On a busy machine the request may reach it later than that,
+/// and then nobody votes. Such a round must end well too, but it does not count.
+struct Rounds {
+    wanted: u64,
+    hits: u64,
+    misses: u64,
+}
+
+impl Rounds {
+    /// How long a round waits for the vote.
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    fn new(wanted: u64) -> Rounds {
+        Rounds { wanted: env_number("DRACHMA_ROUNDS", wanted), hits: 0, misses: 0 }
     }
-    let sent = send(cluster, killed);
-    let has_voted = || prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
-    let end = Instant::now() + TIMEOUT;
-    while !has_voted() {
-        assert!(Instant::now() < end, "{sending:?} is not prepared");
+
+    /// The transfer of the next round; `None` after the last.
+    fn next_transfer(&self, cluster: &mut TestCluster) -> Option<Transfer> {
+        let Rounds { wanted, hits, misses } = *self;
+        assert!(misses <= wanted + 1, "the participant voted in {hits} rounds, and did not in {misses}");
+        (hits < wanted).then(|| transfer(cluster.rng.next_u128(), u128::from(1 + hits + misses), 3001, 1))
     }
-    cluster.local.kill(killed).unwrap();
-    let has_voted = prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into());
-    assert!(has_voted, "a participant that voted yes never decides alone");
-    for node in &others {
-        cluster.local.kill(*node).unwrap();
-        cluster.local.start(*node).unwrap();
+
+    /// Pauses the coordinator's followers, so that its leader cannot get anything chosen. Then `send` sends a request
+    /// to that leader, which is killed when the participant has voted. The followers are killed too, because the
+    /// decision may be waiting in their sockets, and they elect one of them before the old leader comes back.
+    fn lose_coordinator<T>(
+        &mut self,
+        cluster: &mut TestCluster,
+        sending: &Transfer,
+        send: impl FnOnce(&TestCluster, NodeId) -> T,
+    ) -> T {
+        let killed = cluster.await_leader(COORDINATOR, None);
+        let at = (PARTICIPANT, cluster.await_leader(PARTICIPANT, None));
+        let others: Vec<NodeId> = cluster.members(COORDINATOR).into_iter().filter(|node| *node != killed).collect();
+        let has_voted = |cluster: &TestCluster| {
+            prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into())
+        };
+        pause(cluster, &others);
+        let sent = send(cluster, killed);
+        let end = Instant::now() + Rounds::PATIENCE;
+        let mut is_hit = false;
+        while !is_hit && Instant::now() < end {
+            is_hit = has_voted(cluster);
+        }
+        cluster.local.kill(killed).unwrap();
+        if is_hit {
+            assert!(has_voted(cluster), "a participant that voted yes never decides alone");
+            self.hits += 1;
+        } else {
+            println!("the participant has not voted on {sending:?}");
+            self.misses += 1;
+        }
+        for node in &others {
+            cluster.local.kill(*node).unwrap();
+            cluster.local.start(*node).unwrap();
+        }
+        for node in &others {
+            cluster.runtime.block_on(cluster.local.wait_ready(*node, TIMEOUT)).unwrap();
+        }
+        cluster.await_leader(COORDINATOR, Some(killed));
+        cluster.start_node(killed);
+        sent
     }
-    for node in &others {
-        cluster.runtime.block_on(cluster.local.wait_ready(*node, TIMEOUT)).unwrap();
+}
+
+/// Pauses nodes, and waits until they stand still. The signal alone lets their threads run on for a moment.
+fn pause(cluster: &TestCluster, nodes: &[NodeId]) {
+    let processes: Vec<Pid> = nodes.iter().map(|node| cluster.process(*node)).collect();
+    for process in &processes {
+        kill_process(*process, Signal::STOP).unwrap();
     }
-    cluster.await_leader(COORDINATOR, Some(killed));
-    cluster.start_node(killed);
-    sent
+    let stopped_or_ended = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    for process in processes {
+        waitid(WaitId::Pid(process), stopped_or_ended).unwrap();
+    }
 }
 
 /// The transactions prepared at a participant's replica that this group decides.
