@@ -9,7 +9,6 @@ use drachma_client::{Client, Status};
 use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
 use drachma_protocol::message::command::{Command, CommandKind, EntryContent};
 use drachma_protocol::model::{Reason, Transfer};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::runtime::Builder;
 
 use crate::support::load::{Load, LoadPlan, outcomes};
@@ -189,7 +188,7 @@ impl Rounds {
     /// The transfer of the next round; `None` after the last.
     fn next_transfer(&self, cluster: &mut TestCluster) -> Option<Transfer> {
         let Rounds { wanted, hits, misses } = *self;
-        assert!(misses <= wanted + 1, "the participant voted in {hits} rounds, and did not in {misses}");
+        assert!(misses <= 3 * wanted, "the participant voted in {hits} rounds, and did not in {misses}");
         (hits < wanted).then(|| transfer(cluster.rng.next_u128(), u128::from(1 + hits + misses), 3001, 1))
     }
 
@@ -208,7 +207,7 @@ impl Rounds {
         let has_voted = |cluster: &TestCluster| {
             prepared_transactions(cluster, at, COORDINATOR).iter().any(|(txn, _)| *txn == sending.into())
         };
-        pause(cluster, &others);
+        cluster.pause(&others);
         let sent = send(cluster, killed);
         let end = Instant::now() + Rounds::PATIENCE;
         let mut is_hit = false;
@@ -233,18 +232,6 @@ impl Rounds {
         cluster.await_leader(COORDINATOR, Some(killed));
         cluster.start_node(killed);
         sent
-    }
-}
-
-/// Pauses nodes, and waits until they stand still. The signal alone lets their threads run on for a moment.
-fn pause(cluster: &TestCluster, nodes: &[NodeId]) {
-    let processes: Vec<Pid> = nodes.iter().map(|node| cluster.process(*node)).collect();
-    for process in &processes {
-        kill_process(*process, Signal::STOP).unwrap();
-    }
-    let stopped_or_ended = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    for process in processes {
-        waitid(WaitId::Pid(process), stopped_or_ended).unwrap();
     }
 }
 

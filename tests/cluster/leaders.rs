@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use drachma_client::Status;
-use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Transfer;
 
@@ -43,9 +42,7 @@ fn killing_leaders_under_load_loses_nothing() {
 
 #[test]
 fn a_leader_that_is_moved_under_load_fails_no_request() {
-    // With the default timeout, one stall of a busy machine deposes the leader that the test has just chosen.
-    let settings = Settings::by_range().to_toml().replace("leader_timeout = \"250ms\"", "leader_timeout = \"1s\"");
-    let mut cluster = TestCluster::start("a_leader_that_is_moved_under_load_fails_no_request", &settings);
+    let mut cluster = TestCluster::with_steady_leaders("a_leader_that_is_moved_under_load_fails_no_request");
     let load = Load::start(&mut cluster, LoadPlan { deadline: time_limit(DEADLINE), ..LoadPlan::default() });
     for round in 0..env_number("DRACHMA_ROUNDS", 9) {
         load.wait_committed(100);
@@ -59,8 +56,9 @@ fn a_leader_that_is_moved_under_load_fails_no_request() {
 
 #[test]
 fn a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request() {
-    let mut cluster =
-        TestCluster::by_range("a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request");
+    let mut cluster = TestCluster::with_steady_leaders(
+        "a_leader_that_is_stopped_hands_over_its_leadership_first_and_fails_no_request",
+    );
     let load = Load::start(&mut cluster, LoadPlan { deadline: time_limit(DEADLINE), ..LoadPlan::default() });
     let mut stopped = Vec::new();
     for group in cluster.groups() {

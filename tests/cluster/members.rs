@@ -88,7 +88,7 @@ fn an_old_copy_of_a_disk_cannot_help_elect_a_leader() {
 /// up before its group has checked what its disk had. It becomes a member again when an operator says so.
 #[test]
 fn an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on() {
-    let mut cluster = TestCluster::by_range("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
+    let mut cluster = TestCluster::with_steady_leaders("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
     let group = GroupId(1);
     let load = Load::start(&mut cluster, LoadPlan::default());
     load.wait_committed(50);

@@ -27,7 +27,7 @@ fn a_deposed_leader_that_resumes_serves_no_stale_read() {
         assert_eq!(before, [Some(u128::from(10 + round))], "the leader serves");
         let load = Load::start(&mut cluster, LoadPlan { spare: Some(account), ..LoadPlan::default() });
         load.wait_committed(100);
-        kill_process(process, Signal::STOP).unwrap();
+        cluster.pause(&[sleeper]);
         // Requests of clients on the way to it stay there, and so do these reads.
         send_reads(&mut connection, group, account, READS);
         let next = cluster.await_leader(group, Some(sleeper));

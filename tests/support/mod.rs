@@ -26,7 +26,7 @@ use drachma_protocol::model::Transfer;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::from_slice;
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::runtime::{Builder, Runtime};
 
 pub(crate) use raw_connection::{
@@ -152,6 +152,13 @@ impl TestCluster {
     /// Nine nodes in three groups, with accounts 1 to 9000 by range.
     pub(crate) fn by_range(name: &str) -> TestCluster {
         TestCluster::start_with(name, Settings::by_range())
+    }
+
+    /// Like `by_range`, for a test that needs a leader to stay. With the default timeout, one stall of a busy machine
+    /// deposes it.
+    pub(crate) fn with_steady_leaders(name: &str) -> TestCluster {
+        let settings = Settings::by_range().to_toml().replace("leader_timeout = \"250ms\"", "leader_timeout = \"1s\"");
+        TestCluster::start(name, &settings)
     }
 
     pub(crate) fn start(name: &str, text: &str) -> TestCluster {
@@ -371,6 +378,18 @@ impl TestCluster {
     /// A node's process id, in the form needed to send it a signal.
     pub(crate) fn process(&self, node: NodeId) -> Pid {
         Pid::from_raw(self.pid(node) as i32).expect("not 0")
+    }
+
+    /// Pauses nodes, and waits until they stand still. The signal alone lets their threads run on for a moment.
+    pub(crate) fn pause(&self, nodes: &[NodeId]) {
+        let processes: Vec<Pid> = nodes.iter().map(|node| self.process(*node)).collect();
+        for process in &processes {
+            kill_process(*process, Signal::STOP).unwrap();
+        }
+        let stopped_or_ended = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        for process in processes {
+            waitid(WaitId::Pid(process), stopped_or_ended).expect("a child of the test");
+        }
     }
 
     pub(crate) fn counter(&self, node: NodeId, name: &str) -> u64 {
