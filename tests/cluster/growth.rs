@@ -31,7 +31,9 @@ fn start(test: &str, nodes: u16, groups: &[&str]) -> TestCluster {
 impl TestCluster {
     /// Some columns of the rows that a command prints, as `a b, c d`.
     pub(super) fn columns(&self, line: &str, columns: &[&str]) -> String {
-        let output = self.run_cli(0, &format!("{line} --output json"));
+        let is_list = line.ends_with(" list");
+        let line = format!("{line} --output json");
+        let output = if is_list { self.await_words(&line, "") } else { self.run_cli(0, &line) };
         let rows = output.lines().filter(|line| line.starts_with('{')).map(|line| {
             let row: Value = serde_json::from_str(line).unwrap();
             let words = columns.iter().map(|column| row[column].to_string().replace('"', ""));
@@ -48,15 +50,18 @@ impl TestCluster {
         all.split(", ").filter_map(|row| row.strip_prefix("g1 ")).collect::<Vec<_>>().join(", ")
     }
 
-    /// Repeats a command until it says this.
-    fn await_words(&self, line: &str, part: &str) {
+    /// Repeats a command until it succeeds and says this, and returns its output. During an election its status is 3.
+    pub(super) fn await_words(&self, line: &str, part: &str) -> String {
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", "30s"]).collect();
         let end = Instant::now() + TIMEOUT;
         loop {
-            let output = self.run_cli(0, line);
-            if output.contains(part) {
-                return;
+            let output = self.cli(&words);
+            let printed = text(&output.stdout) + &text(&output.stderr);
+            if output.status.success() && printed.contains(part) {
+                return printed;
             }
-            assert!(Instant::now() < end, "{line}: no `{part}` in:\n{output}");
+            assert!(matches!(output.status.code(), Some(0 | 3)), "{line}: {}:\n{printed}", output.status);
+            assert!(Instant::now() < end, "{line}: no success with `{part}`:\n{printed}");
         }
     }
 
@@ -266,7 +271,7 @@ fn two_replicas_and_a_witness_fail_over_in_both_directions() {
         cluster.await_leadership(node);
         cluster.local.kill(node).unwrap();
         load.wait_committed(200);
-        cluster.assert_cli(0, "status", &format!("entries for {node}"));
+        cluster.await_words("status", &format!("entries for {node}"));
         cluster.local.start(node).unwrap();
         cluster.await_leadership(node);
     }
@@ -367,6 +372,7 @@ fn an_open_membership_change_blocks_others_until_it_is_cancelled() {
     assert_eq!(cluster.columns("cluster audit", &["verdict", "replicas"]), "clean 3");
     cluster.assert_cli(1, "group member replace n3 n5", "g1 is already adding n4, removing n3");
     cluster.assert_cli(0, "group member cancel g1", "cancelled");
+    cluster.await_leadership(leader);
     assert_eq!(order(&cluster), MembersResult::Outdated);
     assert_eq!(cluster.roles(), "n1 voter, n2 voter, n3 voter");
     cluster.assert_cli(0, "group member cancel g1", "Nothing to do");

@@ -240,7 +240,7 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
     }
     let removing = cluster.spawn("group remove g1 --rate 1KiB");
     cluster.await_copying();
-    cluster.assert_cli(0, "performance", "g1: s0 to g");
+    cluster.await_words("performance", "g1: s0 to g");
     assert!(interrupt(removing).contains("Interrupted"));
 
     load.wait_committed(100);

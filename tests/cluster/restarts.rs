@@ -62,7 +62,8 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
         let moved = [overdrawing, covered].map(|moving| cluster.block_on(client.transfer(moving, None)));
         let done = cluster.block_on(client.transact(&increments, None));
         assert!(moved.iter().all(|answer| round == 0 || answer.replayed), "{moved:?}");
-        assert_eq!(done.replayed, round > 0, "{done:?}");
+        // Even the first answer may be a replay, if the client has sent a copy.
+        assert!(done.replayed == (round > 0) || (round == 0 && done.attempts > 1), "{done:?}");
         answers.push((moved.map(|answer| answer.status), done.status, done.replies));
         if round == 0 {
             sent.extend([overdrawing, covered].into_iter().zip(moved.map(|answer| answer.status)));

@@ -175,7 +175,9 @@ fn a_repeated_run_replays_its_outcomes_and_moves_no_money() {
     let arguments = ["--embedded", "--data", &data, "--run-id", "again", "--clients", "4", &sample("plain.csv")];
     let by_index = |lines: &[Value], replayed: bool| -> BTreeMap<u64, (Value, Value, Value)> {
         let rows = of_kind(lines, &["transfer"]);
-        assert!(rows.iter().all(|row| (row["replayed"] == true) == replayed), "{rows:?}");
+        // Even the first answer may be a replay, if the client has sent a copy.
+        let may_differ = |row: &Value| !replayed && row["attempts"].as_u64() > Some(1);
+        assert!(rows.iter().all(|row| (row["replayed"] == true) == replayed || may_differ(row)), "{rows:?}");
         let row = |row: &&Value| (row["id"].clone(), row["outcome"].clone(), row["reason"].clone());
         rows.iter().map(|value| (value["index"].as_u64().expect("an index"), row(value))).collect()
     };
