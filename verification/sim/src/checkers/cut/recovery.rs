@@ -29,7 +29,7 @@ use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::command::{Begin, Command, CommandKind, Entry, EntryContent, Submission};
 use drachma_protocol::model::{
     Change, ChangeContent, Condition, Flags, Key, KeyEntry, Operation, Outcome, OutcomeChange, PendingState,
-    PeriodFence, Posting, PostingKind, Sides, Transaction, Transfer, Transition,
+    PendingTransfer, PeriodFence, Posting, PostingKind, Sides, Transaction, Transfer, Transition,
 };
 use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::from_slice;
@@ -184,14 +184,13 @@ fn is_same(one: &ChangeContent, other: &ChangeContent) -> bool {
     }
 }
 
-/// The row as a recovery derives it. A group whose clock is behind the date of a new hold counts the timeout from its
-/// own date, which is unknown until it applies the commit.
-fn with_whole_timeout(row: &Change) -> Change {
+/// The row of a hold, with another date of expiry.
+fn with_expiry(row: &Change, expires_at: Date) -> Change {
     let mut row = row.clone();
     if let ChangeContent::Transition(change) = &mut row.what
         && let Transition::Hold(hold) = &mut **change
     {
-        hold.expires_at = hold.expires_at.and(hold.timeout.map(|timeout| hold.made_at + timeout));
+        hold.expires_at = Some(expires_at);
     }
     row
 }
@@ -630,8 +629,23 @@ impl RecoveryResult {
             let may_differ = matches!(row.what, ChangeContent::Outcome(_))
                 || matches!(transition(&row.what), Some(Transition::Switched(_)));
             let has = |row: &Change| self.stream.check_contains(row, may_differ, "which a healthy group had prepared");
-            has(row).or_else(|error| has(&with_whole_timeout(row)).or(Err(error)))
+            let has_other_expiry = || self.other_expiries(row).any(|expiry| has(&with_expiry(row, expiry)).is_ok());
+            has(row).or_else(|error| if has_other_expiry() { Ok(()) } else { Err(error) })
         })
+    }
+
+    /// The dates at which the hold of a future row may expire in the result, instead of its own.
+    ///
+    /// A group whose clock is behind the date of a new hold counts the timeout from its own date, which is unknown until
+    /// it applies the commit. So a recovery derives the whole timeout, unless the commit is in the group's tail. Then it
+    /// takes the date of that entry, even if the run discards it, and applies the commit later.
+    fn other_expiries(&self, row: &Change) -> impl Iterator<Item = Date> {
+        let hold = row.what.hold().filter(|hold| hold.expires_at.is_some());
+        let whole = hold.and_then(|hold| Some(hold.made_at + hold.timeout?));
+        let tails = self.healthy.tails.iter().filter(|tail| position_of(tail) == position_of(row));
+        let is_same_hold = move |other: &&PendingTransfer| hold.is_some_and(|hold| hold.transfer == other.transfer);
+        let in_tails = tails.filter_map(|tail| tail.what.hold()).filter(is_same_hold);
+        whole.into_iter().chain(in_tails.filter_map(|other| other.expires_at))
     }
 
     /// A period that stays closed has every posting that it ever had, and only such a period keeps its totals.
