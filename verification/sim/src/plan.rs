@@ -98,6 +98,7 @@ impl Plan {
         let slowness = swarm.slowness;
         swarm.clients.timeout += slowness.patience();
         swarm.clients.deadline += slowness.patience();
+        swarm.clients.slowness = slowness;
         swarm.mean_length += slowness.commit_time();
         if self.with.number("gap").is_none() {
             swarm.mean_gap += slowness.commit_time();

@@ -61,12 +61,22 @@ impl Slowness {
     /// How much longer a commit may take than in a fast cluster, in microseconds: a round trip, the time on the link, and
     /// two syncs, because one may be in progress. The time limits of a run grow by multiples of this.
     pub fn commit_time(&self) -> u64 {
-        self.round_trip + (USUAL_BACKLOG * 8_000).checked_div(self.bandwidth).unwrap_or(0) + 2 * self.sync
+        self.round_trip + self.time_on_link(USUAL_BACKLOG) + 2 * self.sync
     }
 
     /// How much longer clients wait for a response, in microseconds.
     pub(crate) fn patience(&self) -> u64 {
         PATIENCE * self.commit_time()
+    }
+
+    /// What a request of this many bytes needs on top of that, because each step carries it over a narrow link. For
+    /// example, a value of 256 KiB takes a second at 2 Mbit/s.
+    pub(crate) fn patience_for_size(&self, bytes: u64) -> u64 {
+        PATIENCE * self.time_on_link(bytes.saturating_sub(USUAL_BACKLOG))
+    }
+
+    fn time_on_link(&self, bytes: u64) -> u64 {
+        (bytes * 8_000).checked_div(self.bandwidth).unwrap_or(0)
     }
 
     /// How much longer the clients that poll wait between two turns, in microseconds.

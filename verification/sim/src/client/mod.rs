@@ -41,6 +41,7 @@ use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, T
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::Encode;
 use drachma_workload::bank::Bank;
 use drachma_workload::ledger::Ledger;
 use drachma_workload::transfer::{Settings, Transfers};
@@ -427,7 +428,9 @@ impl Client {
         let node = node.unwrap_or_else(|| pick(&mut self.rng, &self.shape.nodes()));
         let exchange = &mut self.exchanges[number];
         if self.stopped {
-            exchange.deadline = exchange.deadline.max(Span(self.options.deadline));
+            // The request must end now, so it needs a deadline that the links allow.
+            let for_size = self.options.slowness.patience_for_size(exchange.request().encoded_len() as u64);
+            exchange.deadline = exchange.deadline.max(Span(self.options.deadline + for_size));
         }
         let request = exchange.request();
         let correlation = number as u64 * MAX_COPIES + exchange.copies.len() as u64;

@@ -4,6 +4,7 @@ use drachma_protocol::rng::Rng;
 use drachma_workload::spec::WorkloadSpec;
 
 use crate::draw::{between, pick};
+use crate::slowness::Slowness;
 
 /// Maximum number of operations that all clients together begin per second. Each end of an operation leads to a new
 /// one, and some lead to several, so the load would grow without limit on a fast cluster, and a few such seeds would
@@ -36,6 +37,8 @@ pub struct ClientOptions {
     pub timeout: u64,
     /// The deadline of a request, in microseconds.
     pub deadline: u64,
+    /// What the client knows of the links between the nodes, to give a large request more time.
+    pub slowness: Slowness,
     /// Requests per 1,000 that are sent to a second node at once.
     pub second_copy: u64,
     /// Timeouts per 1,000 after which the client abandons the request.
@@ -123,6 +126,7 @@ impl ClientOptions {
             hot_percent: pick(rng, &[50, 90]),
             timeout: pick(rng, &[100_000, 500_000, 2_000_000]),
             deadline: pick(rng, &[200_000, 1_000_000, 5_000_000]),
+            slowness: Slowness::default(),
             second_copy: pick(rng, &[0, 0, 50, 300]),
             give_up: pick(rng, &[0, 0, 100, 500]),
             shared_ids: pick(rng, &[0, 0, 10]),
