@@ -170,7 +170,7 @@ fn warm_up(cluster: &mut TestCluster) -> Vec<(Transfer, Status)> {
 /// Counts the rounds in which the coordinator was lost after the participant's vote.
 ///
 /// A leader steps down 250 ms after its followers are paused. On a busy machine the request may reach it later than that,
-/// and then nobody votes. Such a round must end well too, but it does not count.
+/// so the participant never votes. The test still checks the outcome of such a round, but does not count it.
 struct Rounds {
     wanted: u64,
     hits: u64,
