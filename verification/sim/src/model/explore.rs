@@ -208,16 +208,16 @@ fn builder<M: Describe>(model: M, options: &Options) -> CheckerBuilder<M> {
 /// Searches a model. After a counterexample it searches for shorter ones until there is none: the checker looks at many
 /// states in parallel and keeps the last counterexample that it finds.
 pub(super) fn explore<M: Describe>(
-    make: &dyn Fn() -> M,
+    make: &dyn Fn(&Options) -> M,
     options: &Options,
     on_progress: &(dyn Fn(SearchProgress) + Sync),
 ) -> SearchReport {
-    let mut report = search(make(), options, on_progress);
+    let mut report = search(make, options, on_progress);
     if options.search != Search::Breadth {
         return report;
     }
     while let Some(steps) = report.shortest_counterexample().filter(|steps| *steps > 0) {
-        let next = search(make(), &exhaustive_to_depth(options, steps - 1), on_progress);
+        let next = search(make, &exhaustive_to_depth(options, steps - 1), on_progress);
         if !next.is_broken() {
             return report;
         }
@@ -236,7 +236,7 @@ fn exhaustive_to_depth(options: &Options, depth: usize) -> Options {
 
 /// Replaces the paths of `Sometimes` properties by shortest ones: the checker keeps the last path that it finds.
 fn find_examples<M: Describe>(
-    make: &dyn Fn() -> M,
+    make: &dyn Fn(&Options) -> M,
     options: &Options,
     on_progress: &(dyn Fn(SearchProgress) + Sync),
     report: &mut SearchReport,
@@ -248,7 +248,7 @@ fn find_examples<M: Describe>(
         if open.is_empty() {
             return;
         }
-        let found = search(make(), &exhaustive_to_depth(options, depth), on_progress).verdicts;
+        let found = search(make, &exhaustive_to_depth(options, depth), on_progress).verdicts;
         open.retain_mut(|verdict| {
             let shorter = found.iter().find(|other| other.name == verdict.name).and_then(|other| other.path.clone());
             let is_found = shorter.is_some();
@@ -260,9 +260,13 @@ fn find_examples<M: Describe>(
     }
 }
 
-fn search<M: Describe>(model: M, options: &Options, on_progress: &(dyn Fn(SearchProgress) + Sync)) -> SearchReport {
+fn search<M: Describe>(
+    make: &dyn Fn(&Options) -> M,
+    options: &Options,
+    on_progress: &(dyn Fn(SearchProgress) + Sync),
+) -> SearchReport {
     let mut reporter = ProgressReporter { on_progress, last: SearchProgress::default() };
-    let builder = builder(model, options);
+    let builder = builder(make(options), options);
     match options.search {
         Search::Breadth => report(&builder.spawn_bfs().join_and_report(&mut reporter), &reporter.last, options),
         Search::Depth => report(&builder.spawn_dfs().join_and_report(&mut reporter), &reporter.last, options),

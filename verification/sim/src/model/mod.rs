@@ -3,7 +3,8 @@
 //! A model is the real roles behind a thin adapter: in each state any message in flight may arrive next, any disk may
 //! sync, any node may crash or start an election, as often as the bounds allow. The checker
 //! ([stateright](https://docs.rs/stateright)) visits every reachable state. Properties that hold "always" are checked
-//! in each of them; properties that hold "sometimes" show that the model does anything at all.
+//! in each of them; properties that hold "sometimes" show that the model does anything at all. Where the order of two
+//! steps cannot matter, a model may try only one: see `arrives_first` in `commit/`.
 //!
 //! | file | content |
 //! |---|---|
@@ -234,11 +235,9 @@ pub fn check(model: ModelName, options: &Options, on_progress: &(dyn Fn(SearchPr
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
     let report = match model {
-        ModelName::Paxos | ModelName::Members => {
-            explore::explore(&|| paxos::PaxosModel::new(options), options, on_progress)
-        }
+        ModelName::Paxos | ModelName::Members => explore::explore(&paxos::PaxosModel::new, options, on_progress),
         ModelName::Commit | ModelName::Bundles | ModelName::Waiting | ModelName::Move => {
-            explore::explore(&|| commit::CommitModel::new(model, options), options, on_progress)
+            explore::explore(&|options| commit::CommitModel::new(model, options), options, on_progress)
         }
     };
     panic::set_hook(hook);

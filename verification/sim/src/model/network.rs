@@ -1,4 +1,4 @@
-//! The messages in flight between the nodes of a model: an unordered bag, so that every order of arrival is a path.
+//! The messages in flight between the nodes of a model: an unordered bag, so that they may arrive in any order.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -6,9 +6,6 @@ use std::hash::{Hash, Hasher};
 use drachma_protocol::message::address::Address;
 
 use super::shared::Hashed;
-
-/// Further copies of a message count as lost: without timers nothing is sent more often.
-const MAX_COPIES: u8 = 2;
 
 /// A message with sender and receiver.
 #[derive(Clone, Debug)]
@@ -20,7 +17,7 @@ pub(super) struct Envelope<M> {
 
 /// The messages in flight, by digest, with the number of copies.
 pub(super) struct Network<M> {
-    messages: Vec<(Hashed<Envelope<M>>, u8)>,
+    messages: Vec<(Hashed<Envelope<M>>, u32)>,
 }
 
 // Derived implementations would require the same traits of the messages.
@@ -51,6 +48,11 @@ impl<M> Network<M> {
         self.messages.is_empty()
     }
 
+    /// The number of messages, counting each copy.
+    pub(super) fn len(&self) -> u32 {
+        self.messages.iter().map(|(_, copies)| copies).sum()
+    }
+
     /// Every distinct message, in a fixed order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Hashed<Envelope<M>>> {
         self.messages.iter().map(|(envelope, _)| envelope)
@@ -60,7 +62,7 @@ impl<M> Network<M> {
         match self.find(&envelope) {
             Ok(index) => {
                 let (_, copies) = &mut self.messages[index];
-                *copies = (*copies + 1).min(MAX_COPIES);
+                *copies += 1;
             }
             Err(index) => self.messages.insert(index, (envelope, 1)),
         }
@@ -111,16 +113,17 @@ mod tests {
         let envelope = |text| Hashed::new(Envelope { from: at(1), to: at(2), message: text });
         let mut one = Network::new();
         let mut other = Network::new();
-        for text in ["a", "b", "b"] {
+        for text in ["a", "b", "b", "b"] {
             one.add(envelope(text));
         }
-        for text in ["b", "a", "b"] {
+        for text in ["b", "a", "b", "b"] {
             other.add(envelope(text));
         }
         assert!(one == other);
-        assert_eq!(one.iter().count(), 2);
+        assert_eq!((one.iter().count(), one.len()), (2, 4));
         one.take(&envelope("b"));
-        assert_eq!(one.iter().count(), 2);
+        one.take(&envelope("b"));
+        assert_eq!((one.iter().count(), one.len()), (2, 2));
         one.take(&envelope("b"));
         one.take(&envelope("a"));
         assert!(one.is_empty());

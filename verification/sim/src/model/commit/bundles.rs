@@ -213,7 +213,7 @@ pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
         lost(Sometimes::new("the payment commits with the vote of a lost group", |_, state: &State| {
             state.usage.lost && state.holds(THIRD, PAYMENT) && state.has_committed(1, PAYMENT)
         })),
-        two(Sometimes::new("an outcome follows its response", |_, state: &State| state.usage.answered_late))
+        two(Sometimes::new("an outcome follows its response", |_, state: &State| state.last_step.answered_late))
             .needs("--locked-account", may_be_late),
         two(Sometimes::new("a new coordinator decides", |_, state: &State| {
             state.groups[0].applied.decided_for_another

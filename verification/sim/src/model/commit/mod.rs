@@ -14,6 +14,8 @@ mod group;
 mod moves;
 mod node;
 mod show;
+#[cfg(test)]
+mod tests;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -76,7 +78,7 @@ struct Client {
     has_conflicting_answers: bool,
 }
 
-/// How much of each bound has been used, and events that the `Sometimes` properties look for.
+/// How much of each bound has been used, and earlier events that the properties look for.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 struct Usage {
     failures: u8,
@@ -87,9 +89,6 @@ struct Usage {
     orders: u8,
     /// The other group's epoch that each node has heard of.
     heard: [u8; 4],
-    vote_repeated: bool,
-    /// A group has lost its leader while it held something for the other one.
-    failed_over_in_doubt: bool,
     /// The late account exists.
     created: bool,
     /// The locked account is free.
@@ -99,10 +98,19 @@ struct Usage {
     lost: bool,
     /// The groups that have applied a step batch.
     batched: [bool; 3],
-    /// An outcome has followed the response that had left it out.
-    answered_late: bool,
     /// A prepare or a decision has overtaken an earlier one of its transaction.
     overtaken: bool,
+}
+
+/// Events of the step that led to a state, for the `Sometimes` properties. The next step forgets them, because each one
+/// that is kept can double the number of later states.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+struct LastStep {
+    vote_repeated: bool,
+    /// A group lost its leader while it held something for the other one.
+    failed_over_in_doubt: bool,
+    /// An outcome followed the response that had left it out.
+    answered_late: bool,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -112,6 +120,7 @@ pub(super) struct State {
     network: Network<TxnMessage>,
     clients: Vec<Client>,
     usage: Usage,
+    last_step: LastStep,
     facts: PermanentFacts,
     violation: Option<RuleViolation>,
 }
@@ -201,6 +210,7 @@ impl CommitModel {
             network: Network::new(),
             clients: vec![Client::default(); usize::from(commands)],
             usage: Usage::default(),
+            last_step: LastStep::default(),
             facts: PermanentFacts::default(),
             violation: None,
         };
@@ -263,7 +273,7 @@ impl CommitModel {
                 NodeEffect::Propose(_) | NodeEffect::Pull(_) => {} // Its leader role no longer leads.
                 NodeEffect::Answer(number, answer) => state.clients[usize::from(*number)].on_response(*answer),
                 NodeEffect::Late(number, answer) => {
-                    state.usage.answered_late |= answer.is_some();
+                    state.last_step.answered_late |= answer.is_some();
                     state.clients[usize::from(*number)].on_response(*answer);
                 }
             }
@@ -361,7 +371,7 @@ impl CommitModel {
         }
         state.groups[index].deposed = (!crash).then_some(old);
         let mut sides = state.groups[index].applied.sides.iter().enumerate();
-        state.usage.failed_over_in_doubt |= sides.any(|(number, side)| side.is_held && self.home(number) != index);
+        state.last_step.failed_over_in_doubt = sides.any(|(number, side)| side.is_held && self.home(number) != index);
         // The group's other node takes over.
         self.elect(state, index, old ^ 1);
     }
@@ -510,6 +520,9 @@ impl Model for CommitModel {
         if state.violation.is_some() {
             return;
         }
+        if let Some(packet) = state.network.iter().find(|packet| self.arrives_first(state, packet)) {
+            return actions.push(Action::Deliver(packet.clone()));
+        }
         let usage = &state.usage;
         let bounds = &self.options;
         for packet in state.network.iter() {
@@ -569,7 +582,7 @@ impl Model for CommitModel {
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
-        let mut state = last.clone();
+        let mut state = State { last_step: LastStep::default(), ..last.clone() };
         match action {
             Action::Deliver(packet) => {
                 state.network.take(&packet);
@@ -699,7 +712,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
             state.groups.iter().any(|group| group.applied.decided_for_another)
         }))),
         election(command(Sometimes::new("a participant fails over with a transfer in doubt", |_, state: &State| {
-            state.usage.failed_over_in_doubt
+            state.last_step.failed_over_in_doubt
         }))),
         election(Sometimes::new("a deposed leader goes on", |_, state: &State| {
             state.groups.iter().any(|group| group.deposed.is_some())
@@ -721,7 +734,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<CommitModel>> {
         cancels(bundled(command(Sometimes::new("a cancellation overtakes a bundle", |_, state: &State| {
             state.is_cancelled_while_held()
         })))),
-        copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.usage.vote_repeated))),
+        copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.last_step.vote_repeated))),
     ]
 }
 
@@ -743,8 +756,28 @@ impl CommitModel {
         self.options.invariants.iter().any(|name| name == VOTES_ARE_APPLIED)
     }
 
+    /// Whether a message is delivered before anything else may happen: a partial-order reduction.
+    ///
+    /// Once the elections are used up, a follower stays one. A message does not change it, and gets at most one
+    /// response, a redirection. So a message that is late, lost or doubled on its way there has the same effect as a
+    /// response that is late, lost or doubled on its way back, and the groups, nodes and clients reach the same states.
+    /// [`Self::deliver`] reports a follower that does more.
+    ///
+    /// That does not hold if followers learn of moves, or if their group can be lost. With a limit of depth, these
+    /// deliveries would use up steps that other paths need.
+    fn arrives_first(&self, state: &State, packet: &Packet) -> bool {
+        let index = index_of(packet);
+        let group = &state.groups[index / 2];
+        let follows = group.leader != index && group.deposed != Some(index);
+        let may_reduce = !self.setup.moves && !self.options.lost && self.options.depth.is_none();
+        may_reduce && follows && state.usage.failures == self.options.elections
+    }
+
     fn deliver(&self, state: &mut State, packet: Packet) {
         let index = index_of(&packet);
+        let is_first = self.arrives_first(state, &packet);
+        let receiver = state.nodes[index].digest();
+        let in_flight = state.network.len();
         let is_vote = |packet: &&Packet| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
         let votes = |state: &State| state.network.iter().filter(is_vote).count();
         let before = votes(state);
@@ -752,8 +785,12 @@ impl CommitModel {
         state.usage.overtaken |= overtakes;
         let asks = matches!(packet.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
         self.step_node(state, index, &NodeInput::Packet(packet));
+        if is_first && (state.nodes[index].digest() != receiver || state.network.len() > in_flight + 1) {
+            state
+                .record_violation("a follower has changed or responded twice, so its messages may not go first".into());
+        }
         // Nothing was applied, so the vote existed before.
-        state.usage.vote_repeated |= !self.setup.general && !self.setup.conflicts && asks && votes(state) > before;
+        state.last_step.vote_repeated = !self.setup.general && !self.setup.conflicts && asks && votes(state) > before;
     }
 }
 
