@@ -776,21 +776,21 @@ impl CommitModel {
     fn deliver(&self, state: &mut State, packet: Packet) {
         let index = index_of(&packet);
         let is_first = self.arrives_first(state, &packet);
-        let receiver = state.nodes[index].digest();
-        let in_flight = state.network.len();
+        let node_before = state.nodes[index].digest();
+        let messages_before = state.network.len();
         let is_vote = |packet: &&Packet| matches!(packet.message, TxnMessage::Vote(_) | TxnMessage::BundleVote(_));
         let votes = |state: &State| state.network.iter().filter(is_vote).count();
-        let before = votes(state);
+        let votes_before = votes(state);
         let overtakes = self.setup.conflicts && waiting::overtakes(state, &packet.message);
         state.usage.overtaken |= overtakes;
         let asks = matches!(packet.message, TxnMessage::Prepare(_) | TxnMessage::Bundle(_) | TxnMessage::Probe(_));
         self.step_node(state, index, &NodeInput::Packet(packet));
-        if is_first && (state.nodes[index].digest() != receiver || state.network.len() > in_flight + 1) {
-            state
-                .record_violation("a follower has changed or responded twice, so its messages may not go first".into());
+        if is_first && (state.nodes[index].digest() != node_before || state.network.len() > messages_before + 1) {
+            state.record_violation("a follower has changed or responded twice, so the reduction is wrong".to_owned());
         }
         // Nothing was applied, so the vote existed before.
-        state.last_step.vote_repeated = !self.setup.general && !self.setup.conflicts && asks && votes(state) > before;
+        let repeats_vote = asks && votes(state) > votes_before;
+        state.last_step.vote_repeated = repeats_vote && !self.setup.general && !self.setup.conflicts;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests that the partial-order reduction hides nothing from the properties.
+//! Compares searches with and without the partial-order reduction, within small bounds.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
